@@ -226,7 +226,7 @@ def expire_grant_due(state: State, grant_id: str, due_ms: int) -> bool:
     # The grant may have been revoked and recreated under the same id with a later expiry.
     if grant is None or grant.expire_ms != due_ms:
         return False
-    del state.grants[grant_id]
+    state.grants.expire(grant)
     state.access_revision = state.revision + 1
     return True
 

@@ -4,9 +4,9 @@ The indexes follow from the records, so they are neither replicated nor part of 
 """
 
 from collections import Counter, deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from qkms_node.ledger.access.patterns import matches
 from qkms_node.ledger.access.records import GrantRecord, RoleRecord
@@ -17,6 +17,8 @@ M = TypeVar("M")
 V = TypeVar("V")
 
 RECENT = 1_024
+MAX_FORMER_GRANTEES = 4_096
+MAX_EXPIRED_OF_ONE = 8
 
 
 class Groups(dict[K, set[M]]):
@@ -78,8 +80,8 @@ class FollowedTable(NameTable[V]):
 
     __slots__ = ("_recent",)
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, **groupings: Callable[[str, V], Any]) -> None:
+        super().__init__(**groupings)
         self._recent: deque[str] = deque(maxlen=RECENT)
 
     def list_changed(self, since: int) -> list[str] | None:
@@ -122,13 +124,25 @@ class RoleTable(FollowedTable[RoleRecord]):
 
 
 class GrantTable(CountedTable[str, GrantRecord]):
-    """Counts grants by grantor, and indexes their ids by grantee."""
+    """Counts grants by grantor, and indexes their ids by grantee.
 
-    __slots__ = ("by_grantee",)
+    `expired` has the last expired grants of each grantee, the newest last. They only explain refusals, so a node
+    that starts from a snapshot does without the earlier ones.
+    """
+
+    __slots__ = ("by_grantee", "expired")
 
     def __init__(self) -> None:
         super().__init__(grantor=lambda _, grant: grant.grantor)
         self.by_grantee: Groups[str, str] = Groups()
+        self.expired: dict[str, tuple[GrantRecord, ...]] = {}
+
+    def expire(self, grant: GrantRecord) -> None:
+        """Deletes a grant, and remembers it in `expired`."""
+        del self[grant.grant_id]
+        self.expired[grant.grantee] = (*self.expired.pop(grant.grantee, ()), grant)[-MAX_EXPIRED_OF_ONE:]
+        if len(self.expired) > MAX_FORMER_GRANTEES:
+            del self.expired[next(iter(self.expired))]
 
     def _count_in(self, key: str, value: GrantRecord) -> None:
         super()._count_in(key, value)

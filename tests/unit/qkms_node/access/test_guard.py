@@ -136,6 +136,26 @@ def test_a_grant_depends_on_its_grantor_and_expires_by_the_ledgers_time() -> Non
     assert code_of(guard, "bob", "crypto.encrypt", "k", {"case": "7"}) == "PERMISSION_DENIED"
 
 
+def test_a_refusal_names_the_expiry_of_a_grant_that_would_have_allowed_the_call() -> None:
+    def refuse(*call: str) -> str:
+        with pytest.raises(QkmsError) as caught:
+            guard.require(*call)
+        return caught.value.message
+
+    world = seeded()
+    guard = guard_of(world)
+    give(world, RuleRecord(("crypto.*",)), to="alice")
+    world.do(c.CreateGrant(request(), "g", "bob", ("crypto.encrypt",), ("k",), (), 10_000))
+    world.do(c.AdvanceTime(), later_ms=10_000)
+    assert "on keys/k, because grants/g expired at 1970-01-01 00:16:50 UTC;" in refuse(
+        "bob", "crypto.encrypt", "k"
+    )
+    others = [("bob", "crypto.decrypt", "k"), ("bob", "crypto.encrypt", "l"), ("eve", "crypto.encrypt", "k")]
+    assert not any("expired" in refuse(*each) for each in others)
+    give(world, RuleRecord(("crypto.*",), effect="deny"), to="bob", name="q")
+    assert "expired" not in refuse("bob", "crypto.encrypt", "k")
+
+
 def test_decisions_leave_a_trail_with_context_keys_and_without_values() -> None:
     guard = Guard((Rule(principals=("*",), actions=("crypto.*",)),))
     noted = Trail()
