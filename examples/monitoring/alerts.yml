@@ -45,14 +45,14 @@ groups:
       - alert: QkmsWarning
         # Every warning of `qkms status` that a node can see, unless it has a rule of its own.
         expr: |
-          max by (job, code) (qkms_finding{
+          max by (job, code, principal) (qkms_finding{
             severity="warning",
             code!~"root-below-policy|rotation-overdue|qber-unknown|store-empty|standby-kme-down|issuer-keys-failing|disk-space|disk-slow"
           })
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: qkms status warns of {{ $labels.code }}"
+          summary: "{{ $labels.job }}: qkms status warns of {{ $labels.code }} {{ $labels.principal }}"
           runbook: "qkms status; docs/reference/findings.md#warning"
 
       - alert: QkmsNoLeader
@@ -282,11 +282,12 @@ groups:
           runbook: "qkms status; docs/operate/certificates.md#certificates"
 
       - alert: QkmsPeerCertificateExpires
-        expr: min by (job, code) (qkms_peer_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        # Also for tokens and approvers. To accept the end of one client, silence its label `principal`.
+        expr: min by (job, code, principal) (qkms_peer_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         for: 1h
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: a client or KME is locked out in {{ $value | humanizeDuration }} ({{ $labels.code }})"
+          summary: "{{ $labels.job }}: {{ or $labels.principal \"somebody\" }} is locked out {{ if gt $value 0.0 }}in {{ $value | humanizeDuration }}{{ else }}now{{ end }} ({{ $labels.code }})"
           runbook: "qkms status; docs/operate/certificates.md#what-expires-when"
 
       - alert: QkmsCaExpires

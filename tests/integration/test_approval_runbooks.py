@@ -56,7 +56,9 @@ def shell(tmp_path):
         assert "no valid certificate of the approver spiffe://witness/operator/bob" in shell.run(status)
         for name in ("alice", "bob", "carol"):
             shell.run("".join(read_runbook("approvals", "Give each person a certificate")).replace("alice", name))
-        shell.wait_until(status, "certificate of the approver", 0)
+        shell.wait_until(status, "approver-unready|too-few-approvers", 0)
+        [job] = re.findall(r"out=.*", *read_blocks(PAGE, "Keep the approvers renewed"))
+        assert not shell.run(job.replace("/usr/local/bin/", ""))
         shell.run(read_blocks(PAGE, "Review earlier access")[0])
         yield shell
 

@@ -184,6 +184,33 @@ def test_ledgers_differ_if_their_revisions_do_at_one_log_index(promtool: str, tm
     require_firing(promtool, tmp_path, series, firing)
 
 
+def test_each_principal_has_its_own_alerts_and_too_few_approvers_page(promtool: str, tmp_path: Path) -> None:
+    findings = {
+        'code="client-certificate-expiring", principal="a"': 13 * DAY_S,
+        'code="client-certificate-expiring", principal="b"': 20 * DAY_S,
+        'code="token-expiring", principal="vault"': 5 * DAY_S,
+        'code="too-few-approvers"': 0,
+    }
+    series = [
+        {"series": name, "values": f"{value}x70"}
+        for labels, end_s in findings.items()
+        for name, value in (
+            (f'qkms_finding{{{AT}, {labels}, severity="warning"}}', 1),
+            (f"qkms_peer_certificate_expiry_timestamp_seconds{{{AT}, {labels}}}", end_s),
+        )
+    ]
+    firing = {
+        "expr": 'count by (code, principal, severity) (ALERTS{alertstate="firing", code!=""})',
+        "eval_time": "65m",
+        "exp_samples": [
+            {"labels": f'{{{labels}, severity="{severity}"}}', "value": 1}
+            for labels, end_s in findings.items()
+            for severity in ("warning", *["critical"] * (end_s < 14 * DAY_S))
+        ],
+    }
+    require_firing(promtool, tmp_path, series, firing)
+
+
 def test_without_a_schedule_a_backup_is_old_after_two_days(promtool: str, tmp_path: Path) -> None:
     ages = {"daily": "90000x30", "stopped": "180000x30", "never": "Inf " * 30}
     series = [

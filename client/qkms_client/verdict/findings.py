@@ -33,13 +33,20 @@ _OF_OLDER_NODES = {
 
 @dataclass(frozen=True)
 class Finding:
-    """Something that an operator should know. `name`: its code. `subjects`: the nodes or the setting concerned."""
+    """Something that an operator should know.
+
+    Attributes:
+        name: Its code.
+        subjects: The nodes or the setting concerned.
+        principal: The owner of the credential, if the finding is about one that expires.
+    """
 
     name: str
     message: str
     advice: str
     subjects: tuple[str, ...]
     severity: Severity
+    principal: str = ""
 
     @property
     def critical(self) -> bool:
@@ -71,7 +78,13 @@ def adopt(reported: NodeFinding, nodes: tuple[str, ...]) -> Finding:
     """
     severity = Severity(min(max(reported.severity, Severity.HINT), Severity.ALARM))
     advice = CATALOGUE[reported.code].advice if reported.code in CATALOGUE else ""
-    return Finding(reported.code, f"{', '.join(nodes)}: {reported.message}", advice, nodes, severity)
+    principal = reported.subject if is_per_principal(reported.code) else ""
+    return Finding(reported.code, f"{', '.join(nodes)}: {reported.message}", advice, nodes, severity, principal)
+
+
+def is_per_principal(code: str) -> bool:
+    """Whether nodes report one finding of this code for each principal."""
+    return code in CATALOGUE and CATALOGUE[code].is_per_principal
 
 
 def name_warning(text: str) -> str:

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from math import inf
 
 from msgspec import UNSET, structs
 
@@ -23,6 +24,7 @@ class Screen:
         note_use: Is called with each valid certificate and its expiry.
         nodes: The prefixes of the principals of this cluster's nodes.
         get_cas: Returns the CAs in this node's files.
+        note_call: Is called with the fingerprint of a client's certificate whenever that is in use.
     """
 
     def __init__(
@@ -33,7 +35,9 @@ class Screen:
         get_cas: Callable[[], KnownCas] = KnownCas,
         weak: WeakCertificates | None = None,
         expiring: ExpiringClients | None = None,
+        note_call: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._note_call = note_call
         self._expiring = expiring or ExpiringClients()
         self._get_cas = get_cas
         self._weak = weak or WeakCertificates()
@@ -64,7 +68,10 @@ class Screen:
 
     def note_activity(self, caller: Caller) -> None:
         """Notes that the caller's certificate is still in use."""
-        if caller.notice_s <= time.time() and caller.certificate_id is not None:
+        if caller.notice_s == inf or caller.certificate_id is None:
+            return
+        self._note_call(caller.certificate_id.fingerprint)
+        if caller.notice_s <= time.time():
             self._expiring.note_call(caller.certificate_id, caller.expires_s)
 
     def is_revoked(self, caller: Caller) -> bool:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from qkms.findings import CATALOGUE
+from qkms.findings import CATALOGUE, Report
 from qkms_node.telemetry.state import gauge
 
 
@@ -17,15 +17,12 @@ class Summary:
     """What a node's status contributes to the metrics.
 
     Attributes:
-        codes: The code of each finding.
         held: For each root epoch that has key versions, whether this node holds its root.
-        expiries: The code of each finding about a peer's certificate, with the Unix time at which that ends.
     """
 
-    codes: Sequence[str]
+    findings: Sequence[Report]
     held: Mapping[int, bool]
     history: int
-    expiries: Sequence[tuple[str, float]] = ()
 
 
 class FindingState(Collector):
@@ -39,18 +36,21 @@ class FindingState(Collector):
         """Yields the metrics of one scrape."""
         seen = self._read()
         findings = GaugeMetricFamily(
-            "qkms_finding", "Findings of this node; absent while there is none.", labels=("code", "severity")
+            "qkms_finding",
+            "Findings of this node; absent while there is none. Only expiring credentials have a principal.",
+            labels=("code", "severity", "principal"),
         )
-        for code, count in sorted(Counter(seen.codes).items()):
-            findings.add_metric((code, CATALOGUE[code].severity.name.lower()), count)
+        for (code, *principal), count in sorted(Counter(map(_identify, seen.findings)).items()):
+            findings.add_metric((code, CATALOGUE[code].severity.name.lower(), *principal), count)
         yield findings
         expiry = GaugeMetricFamily(
             "qkms_peer_certificate_expiry_timestamp_seconds",
-            "Unix time at which the first certificate of a client or KME expires, of those that a finding names.",
-            labels=("code",),
+            "Unix time at which a finding's certificate or token expires, or too few approvers are left.",
+            labels=("code", "principal"),
         )
-        for code in sorted({code for code, _ in seen.expiries}):
-            expiry.add_metric((code,), min(end_s for each, end_s in seen.expiries if each == code))
+        ends = [(_identify(each), each.expires_s) for each in seen.findings if each.expires_s is not None]
+        for labels in sorted({labels for labels, _ in ends}):
+            expiry.add_metric(labels, min(end_s for each, end_s in ends if each == labels))
         yield expiry
         held = GaugeMetricFamily(
             "qkms_root_epoch_held", "1 if this node has a root epoch that key versions use.", labels=("epoch",)
@@ -60,3 +60,9 @@ class FindingState(Collector):
         yield held
         yield gauge("qkms_history_id", "The ledger's history; 0 until a restore or continue-alone.", seen.history)
         yield gauge("qkms_approvers_checksum", "A checksum of access.approvers; 0 without any.", self._approvers)
+
+
+def _identify(report: Report) -> tuple[str, ...]:
+    """Returns a finding's code, and its principal if it has one. A sample without a value lacks that label."""
+    has_principal = report.kind.is_per_principal and report.subject
+    return (report.kind.code, report.subject) if has_principal else (report.kind.code,)

@@ -49,9 +49,13 @@ class ReportedCertificate(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
 
 
 class RecordCertificates(Command, frozen=True, tag="record_certificates"):
-    """Adds the certificates that a node has issued or met to the inventory, and removes expired ones."""
+    """Adds the certificates that a node has issued or met to the inventory, and removes expired ones.
+
+    `uses` has the fingerprints of certificates that clients have called with, each with the time of the call.
+    """
 
     node_id: str
     certificates: tuple[ReportedCertificate, ...]
+    uses: Annotated[tuple[tuple[str, int], ...] | msgspec.UnsetType, Since(19)] = msgspec.UNSET
 
     FACTS = Facts(since=8, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

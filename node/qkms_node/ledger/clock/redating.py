@@ -22,7 +22,7 @@ from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, with_next_rotation
 from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.members import joining
-from qkms_node.ledger.members.cluster_version import RELEASE_0_5, RELEASE_0_6, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, RELEASE_0_6, RELEASE_0_11, cluster_version
 from qkms_node.ledger.records import Record
 from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.sessions import rules as sessions
@@ -74,6 +74,8 @@ def redate_due(state: State, first_shard: str) -> bool:
     tables: dict[str, Table[Any, Any]] = {
         name: getattr(state, name) for name in ("versions", "keys", "tokens", *_EXPIRING)
     }
+    if cluster_version(state) >= RELEASE_0_11:
+        tables["certificates"] = state.certificates
     before = {name: table.changes for name, table in tables.items()}
     for shard in range(int(first_shard), SHARDS):
         if visited >= AT_ONCE:
@@ -108,6 +110,9 @@ def _redate(state: State, name: str, key: Any, move: Move) -> None:
     elif name == "tokens":
         if (token := _redate_token(record, state.rewinds[LATEST], state.time_ms, move)) != record:
             table[key] = token
+    elif name == "certificates":
+        if (limited := _limit(record, state.time_ms, "used_ms", "sign_ms")) is not record:
+            table[key] = limited
     elif record.create_ms > state.time_ms:
         table[key] = replace(record, create_ms=state.time_ms)
         _move_expiry(state, table, key, move(record.expire_ms), _EXPIRING[name])

@@ -49,7 +49,7 @@ STORED_TIMES: dict[str, dict[str, Effect]] = {
     "AuditKeyRecord": _declare(limited="register_ms"),
     "RequestRecord": _declare(aged="time_ms"),
     "CertificateId": _declare(foreign="first_issue_ms"),
-    "CertificateRecord": _declare(limited="in_use_ms", foreign="expire_ms", history="known_ms"),
+    "CertificateRecord": _declare(limited="in_use_ms used_ms sign_ms", foreign="expire_ms", history="known_ms"),
     "Selector": _declare(cutoff="issued_before_ms keep_known_before_ms"),
     "RevocationRecord": _declare(history="revoke_ms"),
     **{

@@ -5,10 +5,10 @@ from bisect import bisect_left, insort
 from qkms.access_patterns import EXTERNAL
 from qkms.serials import read_lineage
 from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord
-from qkms_node.ledger.store.counted import NameTable
+from qkms_node.ledger.store.access import FollowedTable
 
 
-class CertificateTable(NameTable[CertificateRecord]):
+class CertificateTable(FollowedTable[CertificateRecord]):
     """The certificates of the inventory, by fingerprint.
 
     Attributes:

@@ -15,6 +15,7 @@ import msgspec
 
 from qkms.key_ids import is_key_id, is_mount, is_object_id, split_key_id, tenant_of
 from qkms_node.ledger.access.records import TokenRecord
+from qkms_node.ledger.access.token_ends import list_ends
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.kmip.index import ObjectIndex
 from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord, SessionState, weigh_proof
@@ -164,12 +165,13 @@ class TokenTable(CountedTable[str, TokenRecord]):
 
     Attributes:
         by_expiry: The pair (expire_ms, token_id) of every token, in ascending order.
-        logins: Such a list for the logins of each principal.
+        by_notice: Such a list of the long-lived tokens, by the time from which their end is announced.
+        logins: A list like `by_expiry` for the logins of each principal.
         by_logins: The pair (number of logins, principal) of every principal with logins, in ascending order.
         children: The ids of each token's children, by the id of the parent.
     """
 
-    __slots__ = ("by_expiry", "by_logins", "children", "logins")
+    __slots__ = ("by_expiry", "by_logins", "by_notice", "children", "logins")
 
     def __init__(self) -> None:
         super().__init__(
@@ -177,6 +179,7 @@ class TokenTable(CountedTable[str, TokenRecord]):
             login=lambda _, token: token.is_login,
         )
         self.by_expiry: list[tuple[int, str]] = []
+        self.by_notice: list[tuple[int, str]] = []
         self.logins: dict[str, list[tuple[int, str]]] = {}
         self.by_logins: list[tuple[int, str]] = []
         self.children: dict[str, set[str]] = {}
@@ -190,6 +193,8 @@ class TokenTable(CountedTable[str, TokenRecord]):
         if value.is_login:
             insort(self.logins.setdefault(value.principal, []), entry)
             self._rank(value.principal, +1)
+        elif ends := list_ends(value):
+            insort(self.by_notice, (min(each.notice_ms for each in ends), key))
 
     def _forget(self, key: str) -> None:
         super()._forget(key)
@@ -206,6 +211,8 @@ class TokenTable(CountedTable[str, TokenRecord]):
             own = self.logins[old.principal]
             del own[bisect_left(own, entry)]
             self._rank(old.principal, -1)
+        elif ends := list_ends(old):
+            del self.by_notice[bisect_left(self.by_notice, (min(each.notice_ms for each in ends), key))]
 
     def _rank(self, principal: str, change: int) -> None:
         count = len(self.logins[principal])

@@ -59,6 +59,7 @@ def _is_own(state: State, witness: str, principal: str, command: c.AnyCommand) -
             known = len(state.certificates.by_principal.get(principal, ()))
             return (
                 command.node_id == witness
+                and not command.uses
                 and known + len(command.certificates) <= MAX_CERTIFICATES
                 and all(_is_own_certificate(state, principal, each) for each in command.certificates)
             )

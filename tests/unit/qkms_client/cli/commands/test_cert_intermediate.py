@@ -29,6 +29,7 @@ from qkms_client.cli.main import main
 from qkms_client.transport.identity import renewal
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
+from qkms_node.access.certificate_uses import find_last_used, list_unrevoked
 from qkms_node.config.sections import EnrolSection, Rule
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.service.certificates.inventory import Inventory
@@ -193,6 +194,16 @@ async def test_bad_input_changes_nothing(node, line, message):
     assert message in await qkms(node, f"intermediate {line}", status=1)
     assert len(read_certificates(Path("ca/ca.pem"))) == 1
     assert not (await read_status(node)).signs
+
+
+async def test_a_renewal_at_a_node_connects_once_with_the_result(node):
+    await node.node.wait_root()
+    await qkms(node, "intermediate node-1 --ca ca")
+    await qkms(node, "renew", BOB)
+    await node.node.base.inventory.flush()
+    with node.node.base.store.view() as state:
+        last = find_last_used(state, list_unrevoked(state, BOB.uri))
+    assert last.renews
 
 
 async def test_it_needs_a_permission_and_a_certificate(node):

@@ -72,6 +72,7 @@ REFUSED = {
     "another's record": report(replace(OTHERS, principal=ME)),
     "another's lineage": report(OWN, renews=OTHERS.fingerprint),
     "its certificate for another": report(OWN, "a"),
+    "the use of a certificate": c.RecordCertificates("w", (), ((OTHERS.fingerprint, 1),)),
     "a certificate that it has met": report(OWN, is_own=False),
     "a platform identity": report(replace(OWN, platform="issuers/x")),
     "no serial number": report(replace(OWN, serial="?")),
