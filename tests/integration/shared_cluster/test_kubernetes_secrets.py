@@ -1,17 +1,20 @@
 """The API server of Kubernetes stores secrets under a key of the cluster, configured by the files in examples/."""
 
+import base64
 import json
 import os
 import re
 import subprocess
 import sys
 from datetime import timedelta
+from itertools import chain, pairwise
 from pathlib import Path
 
 import grpc
 import pytest
+import yaml
 
-from other_servers.api_server import ApiServer
+from other_servers.api_server import TOKEN, ApiServer
 from other_servers.other_programs import program
 from qkms.kubernetes import kms_pb2, kms_pb2_grpc
 from qkms_client import AuditChain, VersionState
@@ -24,10 +27,16 @@ PAGE = EXAMPLES.parents[1] / "docs" / "integrations/kubernetes.md"
 PREFIX = b"k8s:enc:kms:v2:qkms:"
 
 
+def build_plugin(profile, key, socket):
+    agent = str(Path(sys.executable).with_name("qkms-agent"))
+    command = [agent, "kubernetes", "--key", key, "--socket", str(socket), "--profile", str(profile)]
+    return Process("plugin", command, socket.with_suffix(".log"))
+
+
 class Kubernetes(ApiServer):
     """An API server with its own etcd and the plugin."""
 
-    def __init__(self, folder, profile, key):
+    def __init__(self, folder, profile, key, beside=None):
         self.key = key
         self.socket = folder / "kms.sock"
         self._etcdctl = program("etcdctl")
@@ -38,15 +47,9 @@ class Kubernetes(ApiServer):
             folder,
             *("--encryption-provider-config", str(folder / "encryption.yaml")),
             "--encryption-provider-config-automatic-reload=true",
+            beside=beside,
         )
-        self.plugin = Process(
-            "plugin",
-            [
-                *(str(Path(sys.executable).with_name("qkms-agent")), "kubernetes"),
-                *("--key", key, "--socket", str(self.socket), "--profile", str(profile)),
-            ],
-            folder / "plugin.log",
-        )
+        self.plugin = build_plugin(profile, key, self.socket)
 
     def require_version_2(self):
         """Raises NotYet until the plugin encrypts with version 2 of the key."""
@@ -63,7 +66,7 @@ class Kubernetes(ApiServer):
 
     def count_versions(self):
         """Runs the page's command; returns the number of secrets by version."""
-        (command,) = (line for line in PAGE.read_text().splitlines() if "etcdctl get" in line)
+        (command,) = (line for line in PAGE.read_text().splitlines() if "etcdctl get" in line and "etcd/" in line)
         command = command.replace("etcd/", f"{self.key}/").replace("etcdctl", str(self._etcdctl))
         environment = os.environ | {"ETCDCTL_ENDPOINTS": self.etcd_url}
         output = subprocess.check_output(["/bin/sh", "-c", command], env=environment, text=True)
@@ -73,6 +76,26 @@ class Kubernetes(ApiServer):
         self.plugin.kill()
         self.plugin.start()
         wait_for("the restarted plugin", self.require_version_2, 30)
+
+    def configure(self, providers):
+        """Writes the example's file with these providers. Each socket is in this server's own folder."""
+        content = yaml.safe_load((EXAMPLES / "encryption.yaml").read_text())
+        content["resources"][0]["providers"] = providers
+        text = yaml.safe_dump(content).replace("/run/qkms", str(self._folder))
+        (self._folder / "encryption.yaml").write_text(text)
+
+    def rewrite(self):
+        """Runs the page's commands; returns the number of secrets by provider."""
+        (commands,) = re.findall(r"```bash\n( +kubectl get secrets.*?)```", PAGE.read_text(), re.DOTALL)
+        kubectl = f"{self._kubectl} --server {self.url} --token {TOKEN} --insecure-skip-tls-verify"
+        commands = commands.replace("kubectl", kubectl).replace("etcdctl", self._etcdctl)
+        environment = os.environ | {
+            "ETCDCTL_ENDPOINTS": self.etcd_url,
+            "HOME": str(self._folder),
+            "KUBECONFIG": "",
+        }
+        output = subprocess.check_output(["/bin/sh", "-ec", commands], env=environment, text=True)
+        return {name: int(count) for count, name in re.findall(r"^ +(\d+) (\S+)$", output, re.MULTILINE)}
 
     def secret(self, name):
         return json.loads(self.kubectl("get", "secret", name, "--output", "json"))["data"]
@@ -113,6 +136,75 @@ def test_secrets_are_sealed_through_a_rotation_and_an_outage(kubernetes, healthy
     assert f"{kubernetes.key}/1".encode() in kubernetes.stored("first")
     assert f"{kubernetes.key}/2".encode() in kubernetes.stored("second")
     assert kubernetes.count_versions() == {"1": 1, "2": 1}
+
+
+QKMS, IDENTITY = yaml.safe_load((EXAMPLES / "encryption.yaml").read_text())["resources"][0]["providers"]
+PROVIDERS = {
+    "k8s": IDENTITY,
+    "k8s:enc:aescbc:v1:old": {
+        "aescbc": {"keys": [{"name": "old", "secret": base64.b64encode(b"k" * 32).decode()}]}
+    },
+    "k8s:enc:kms:v2:qkms": QKMS,
+    "k8s:enc:kms:v2:other": {"kms": QKMS["kms"] | {"name": "other", "endpoint": "unix:///run/qkms/other.sock"}},
+}
+"""By their names in the page's count."""
+
+
+@pytest.mark.parametrize(
+    "route",
+    [
+        pytest.param(["aescbc:v1:old", "kms:v2:qkms", ""], id="setup-and-away"),
+        pytest.param(["", "kms:v2:qkms", "kms:v2:other", ""], id="another-key", marks=pytest.mark.soak),
+    ],
+)
+def test_two_api_servers_change_their_provider(kubernetes, healthy, new_key_id, tmp_path, route):
+    """After each restart, that server writes a secret, and the other one must read it from etcd."""
+    route = [f"k8s:enc:{name}" if name else "k8s" for name in route]
+    profile = healthy.cluster.layout.service_profile("payments")
+    (tmp_path / "b").mkdir()
+    servers = [kubernetes, Kubernetes(tmp_path / "b", profile, kubernetes.key, beside=kubernetes)]
+    plugins = {"k8s:enc:kms:v2:qkms": [each.plugin for each in servers]}
+    if "k8s:enc:kms:v2:other" in route:
+        healthy.payments.create_key(key := new_key_id())
+        sockets = (each.socket.with_name("other.sock") for each in servers)
+        plugins["k8s:enc:kms:v2:other"] = [build_plugin(profile, key, socket) for socket in sockets]
+    written = []
+
+    def write(server):
+        written.append(f"secret-{len(written)}")
+        server.kubectl("create", "secret", "generic", written[-1], "--from-literal=password=attack-at-dawn")
+
+    def check(server):
+        assert len(json.loads(server.kubectl("get", "secrets", "--output", "json"))["items"]) == len(written)
+
+    def restart(group, *names):
+        for server in group:
+            server.server.kill()
+            server.configure([PROVIDERS[name] for name in names])
+            server.server.start()
+        for server in group:
+            server.wait_for_server()
+            write(server)
+        for server in servers:
+            check(server)
+
+    try:
+        for process in (kubernetes.etcd, *chain(*plugins.values())):
+            process.start()
+        restart(servers, route[0])
+        for former, new in pairwise(route):
+            for server in servers:
+                restart([server], former, new)
+            assert kubernetes.rewrite() == {former: len(written)}, "the count shows a rewrite that came too early"
+            for server in servers:
+                restart([server], new, former)
+            assert kubernetes.rewrite() == {new: len(written)}
+            for plugin in plugins.get(former, ()):
+                plugin.kill()
+            restart(servers, new)
+    finally:
+        for process in (servers[1].server, *chain(*plugins.values())):
+            process.kill()
 
 
 def test_a_version_is_retired_only_after_its_secrets_are_rewritten(kubernetes, healthy):

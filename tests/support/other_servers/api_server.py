@@ -16,13 +16,17 @@ TOKEN = "a-token-of-this-test-alone"
 
 
 class ApiServer:
-    """`url` is also the issuer of its service account tokens, which `signing_key` signs."""
+    """`url` is also the issuer of its service account tokens, which `signing_key` signs.
 
-    def __init__(self, folder, *options):
+    With `beside`, it is a second server of that one's cluster, and its own etcd is not needed.
+    """
+
+    def __init__(self, folder, *options, beside=None):
         self._folder = folder
         self._kubectl = program("kubectl")
         ports = free_ports(3)
         self.etcd_url, peers = (f"http://{HOST}:{port}" for port in ports[:2])
+        self.etcd_url = beside.etcd_url if beside else self.etcd_url
         self.url = f"https://{HOST}:{ports[2]}"
         self.ca = folder / "pki" / "apiserver.crt"
         (folder / "tokens.csv").write_text(f"{TOKEN},admin,1,system:masters\n")
@@ -68,6 +72,9 @@ class ApiServer:
 
     def start_server(self):
         self.server.start()
+        self.wait_for_server()
+
+    def wait_for_server(self):
         self.server.wait_ready(lambda: self.kubectl("get", "--raw", "/readyz"), timeout_s=90)
         # The server creates it in the background, perhaps after it has reported that it is ready.
         self.server.wait_ready(lambda: self.kubectl("get", "namespace", "default"))
