@@ -54,8 +54,8 @@ def test_an_attribute_that_stays_empty_stops_encrypted_columns(select, monkeypat
         def __getattr__(self, asked):
             return () if asked == name else getattr(self.statement, asked)
 
-    original = assignments._list_assignments
-    monkeypatch.setattr(assignments, "_list_assignments", lambda statement: original(Emptied(statement)))
+    original = assignments.list_assignments
+    monkeypatch.setattr(assignments, "list_assignments", lambda statement: original(Emptied(statement)))
     with pytest.raises(InvalidRequestError, match="the guard allows"):
         select()
 

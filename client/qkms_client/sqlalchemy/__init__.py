@@ -2,7 +2,7 @@
 
 try:
     # These modules listen to SQLAlchemy's events.
-    from qkms_client.sqlalchemy import batch_mode, bulk_writes, guard, schema  # noqa: F401
+    from qkms_client.sqlalchemy import batch_mode, bulk_writes, guard, schema, widths  # noqa: F401
     from qkms_client.sqlalchemy.columns import EncryptedBytes, EncryptedString, blind_index, render_item
     from qkms_client.sqlalchemy.rotation import Reencryption, reencrypt
 except ModuleNotFoundError as error:

@@ -25,7 +25,7 @@ def _note_attributes(mapper: Mapper[Any], _: type) -> None:
 def check_assignments(statement: Any, dialect: sa.Dialect) -> None:
     """Refuses SQL expressions that would store plaintext, or a ciphertext where it cannot be read."""
     _check_upsert_targets(statement, dialect)
-    for target, value in _list_assignments(statement):
+    for target, value in list_assignments(statement):
         column = _find_column(statement.table, target)
         kind = _find_type(column, dialect)
         if hasattr(value, "__clause_element__"):
@@ -75,7 +75,8 @@ def _find_column(table: Any, target: Any) -> Any:
     return next(iter(found), None if isinstance(target, str) else target)
 
 
-def _list_assignments(statement: Any) -> Iterator[tuple[Any, Any]]:
+def list_assignments(statement: Any) -> Iterator[tuple[Any, Any]]:
+    """Yields each target of an INSERT or UPDATE with its value."""
     yield from (statement._values or {}).items()
     yield from getattr(statement, "_ordered_values", None) or ()  # before SQLAlchemy 2.1
     pairs: list[tuple[Any, Any]] = []
@@ -93,6 +94,7 @@ def _list_upserted(statement: Any) -> Iterator[tuple[Any, Any]]:
     upsert = statement._post_values_clause
     for clause in getattr(upsert, "clauses", (upsert,)):
         yield from dict(getattr(clause, "update_values_to_set", ())).items()
+        yield from getattr(clause, "update", {}).items()  # MySQL's ON DUPLICATE KEY UPDATE
 
 
 def _is_assignable(value: Any, kind: EncryptedType[Any], dialect: sa.Dialect) -> bool:

@@ -15,6 +15,7 @@ from sqlalchemy import (
     text,
     type_coerce,
 )
+from sqlalchemy.dialects.mysql import MEDIUMBLOB
 from sqlalchemy.exc import ArgumentError, InvalidRequestError
 from sqlalchemy.sql import ClauseElement, ColumnExpressionArgument, operators
 from sqlalchemy.sql.lambdas import PyWrapper
@@ -30,6 +31,8 @@ from qkms_client.types.names import key_name
 T = TypeVar("T")
 
 BINARY = (bytes, bytearray, memoryview)
+MYSQL = ("mysql", "mariadb")
+"""The names of the dialect for MySQL and MariaDB. Either server can be behind "mysql"."""
 
 
 class Stored(LargeBinary):
@@ -144,6 +147,10 @@ class EncryptedType(TypeDecorator[T]):
     def _decode(self, data: bytes) -> T:
         raise NotImplementedError
 
+    def load_dialect_impl(self, dialect: Dialect) -> TypeEngine[Any]:
+        """MySQL's BLOB is too small for the longest values."""
+        return MEDIUMBLOB() if dialect.name in MYSQL else super().load_dialect_impl(dialect)
+
     def process_bind_param(self, value: T | None, dialect: Dialect) -> bytes | None:
         """Encrypts a value."""
         return None if value is None else self._get_cells().encrypt(self._encode(value))
@@ -255,7 +262,8 @@ def blind_index(column: ColumnExpressionArgument[Any]) -> ColumnElement[bytes]:
 def render_item(kind: str, item: Any, context: Any) -> str | Literal[False]:
     """For Alembic's `context.configure(render_item=...)`: migrations declare encrypted columns as LargeBinary."""
     if kind == "type" and isinstance(item, EncryptedType):
-        return f"{context.opts['sqlalchemy_module_prefix'] or ''}LargeBinary()"
+        length = 2**24 - 1 if context.dialect and context.dialect.name in MYSQL else ""  # a MEDIUMBLOB
+        return f"{context.opts['sqlalchemy_module_prefix'] or ''}LargeBinary({length})"
     return False
 
 

@@ -14,6 +14,7 @@ from qkms_client import errors as e
 from qkms_client.sqlalchemy.cells import Cells, explain, is_cell, read_index, read_version
 from qkms_client.sqlalchemy.columns import BINARY, EncryptedString, EncryptedType, Stored
 from qkms_client.sqlalchemy.triggers import check_triggers
+from qkms_client.sqlalchemy.widths import fetch_width
 from qkms_client.types import Key
 from qkms_client.types.names import key_name
 from qkms_client.types.tracebacks import hides_locals
@@ -86,8 +87,10 @@ def reencrypt(
     column's own. `from_plaintext` also encrypts the values that are not encrypted.
 
     The database's triggers take a rewritten value for a changed one. `allowed_triggers` names those that may fire.
-    If the table has another update trigger, the call raises ValueError and changes nothing. Without that argument,
-    it logs a warning and continues.
+    If the table has another update trigger, or its triggers cannot be listed, the call raises ValueError and
+    changes nothing. Without that argument, it logs a warning and continues.
+
+    A value whose ciphertext would not fit into the column stays as it is, and is named in the result's `failed`.
 
     Each row is a transaction of its own, which changes nothing if the value has changed since it was read. So it
     neither overwrites nor deadlocks with other writers, and you can interrupt it and run it again. Raises
@@ -108,8 +111,11 @@ def reencrypt(
     rewritten = 0
     failed = dict[RowKey, str]()
     with engine.connect() as connection:
+        _prepare_no_statements(connection)
         _use_read_committed(connection)
         check_triggers(connection, target.table, allowed_triggers, has_plaintext=from_plaintext)
+        with connection.begin():
+            width = fetch_width(connection, target, connection.get_execution_options())
         for page, values in _scan(connection, target, cells):
             if former != cells:
                 values |= _read_former(former, page, values)
@@ -118,6 +124,9 @@ def reencrypt(
             readable = {key: value for key, value in values.items() if isinstance(value, bytes)}
             problems = {key: _describe(value) for key, value in values.items() if not isinstance(value, bytes)}
             for key, cell in zip(readable, cells.encrypt_all(list(readable.values())), strict=True):
+                if width and len(cell) > width.max_bytes:
+                    problems[key] = width.describe(len(cell))
+                    continue
                 try:
                     rewritten += _replace(connection, target, key, page[key], cell)
                 except IntegrityError:
@@ -180,6 +189,7 @@ def _list_pages(connection: sa.Connection, column: sa.Column[Any]) -> Iterator[P
         if connection.dialect.name != "sqlite" and not all(isinstance(old, bytes) for old in page.values()):
             raise ValueError(
                 f"{column.table.fullname}.{column.name} is not a binary column in the database; convert it first, "
+                "in MySQL or MariaDB to a MEDIUMBLOB, and "
                 f"in PostgreSQL with ALTER COLUMN {column.name} TYPE bytea USING convert_to({column.name}, 'UTF8')"
             )
         yield page
@@ -206,6 +216,14 @@ def _use_read_committed(connection: sa.Connection) -> None:
     ):
         connection.execution_options(isolation_level="READ COMMITTED")
         connection.detach()  # the pool would not restore a mode that was set in the driver
+
+
+def _prepare_no_statements(connection: sa.Connection) -> None:
+    """Keeps psycopg 3 from preparing a statement, which PgBouncer's next server connection would not know."""
+    driver: Any = connection.connection.driver_connection
+    if getattr(driver, "prepare_threshold", None) is not None:
+        driver.prepare_threshold = None
+        connection.detach()  # the pool would keep the setting
 
 
 def _fetch_rows(connection: sa.Connection, query: sa.Executable) -> Sequence[Any]:
@@ -286,16 +304,27 @@ def _describe(error: e.QkmsError) -> str:
 
 
 def _replace(connection: sa.Connection, column: sa.Column[Any], key: RowKey, old: bytes | str, new: bytes) -> int:
-    """Returns 1 if the column still held `old`, else 0."""
+    """Returns 1 if the column still held `old`, else 0. Raises ValueError if the database cuts or pads `new`."""
     table = column.table
     unchanged: dict[Any, Any] = {each: each for each in table.c if each.onupdate is not None}  # such as updated_at
     hidden = _HiddenText(old) if isinstance(old, str) else _HiddenBytes(old)
     held = sa.cast(sa.literal(hidden, _Unconverted()), Stored())  # as bytes, since a collation may ignore case
+    row = [each == part for each, part in zip(table.primary_key, key, strict=True)]
     statement = (
         sa.update(table)
-        .where(*(each == part for each, part in zip(table.primary_key, key, strict=True)))
+        .where(*row)
         .where(sa.cast(column, Stored()) == held)
         .values(unchanged | {column: sa.literal(new, Stored())})
     )
     with connection.begin():
-        return connection.execute(statement).rowcount
+        if not connection.execute(statement).rowcount:
+            return 0
+        stored = connection.scalar(sa.select(sa.type_coerce(column, _Unconverted())).where(*row))
+        # Under autocommit, another writer may have replaced the value already.
+        if isinstance(stored, BINARY) and len(stored) != len(new) and new.startswith(bytes(stored)[: len(new)]):
+            raise ValueError(
+                f"the database stored {len(stored)} bytes in place of {len(new)} in "
+                f"{table.fullname}.{column.name}, in the row {key}. Its transaction was rolled back, but check "
+                "that row if the engine uses autocommit; then give the column a binary type without a limit"
+            )
+        return 1

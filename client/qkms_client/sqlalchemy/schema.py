@@ -1,15 +1,17 @@
 """Event listeners that bind encrypted columns to their names, and refuse constraints that would not hold."""
 
+import re
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.engine.default import StrCompileDialect
 from sqlalchemy.exc import ArgumentError, InvalidRequestError
-from sqlalchemy.schema import ColumnCollectionConstraint
+from sqlalchemy.ext.compiler import compiles
+from sqlalchemy.schema import ColumnCollectionConstraint, CreateIndex
 from sqlalchemy.util import warn
 
-from qkms_client.sqlalchemy.columns import EncryptedType, blind_index, find_encrypted
+from qkms_client.sqlalchemy.columns import MYSQL, EncryptedType, blind_index, find_encrypted
 from qkms_client.sqlalchemy.contents import find_cells
 from qkms_client.sqlalchemy.guard import TABLE_NAMES, list_elements
 from qkms_client.sqlalchemy.places import check_statement
@@ -17,6 +19,8 @@ from qkms_client.sqlalchemy.rendering import render
 
 _UNIQUE = "qkms_unique"
 """In `Column.info` while a column joins its table, if it needs an index: whether that is unique."""
+_BLIND_INDEX = re.compile(r"(?:(?<= \()|(?<=, ))(\()?substr\((?P<column>`[^`]+`|\w+), 1, 32\)(?(1)\))(?=[,)])")
+"""A part of a CREATE INDEX, with or without parentheses of its own."""
 
 
 @event.listens_for(sa.Column, "before_parent_attach")
@@ -55,6 +59,16 @@ def _index_column(column: sa.Column[Any], table: sa.Table) -> None:
     if isinstance(column.type, EncryptedType) and _UNIQUE in column.info:
         name = sa.schema.conv(f"ix_{table.name}_{column.name}")  # shortened if it is too long
         sa.Index(name, blind_index(column), unique=column.info.pop(_UNIQUE))
+
+
+@compiles(CreateIndex, *MYSQL)
+def _create_index(create: CreateIndex, compiler: Any, **options: Any) -> str:
+    """Spells a blind index as the server needs it, also where a migration has it as text.
+
+    MySQL wants an expression in parentheses. MariaDB indexes no expressions, but a prefix has the same bytes.
+    """
+    form = r"\g<column>(32)" if compiler.dialect.is_mariadb else r"(substr(\g<column>, 1, 32))"
+    return _BLIND_INDEX.sub(form, compiler.visit_create_index(create, **options))
 
 
 @event.listens_for(sa.Index, "after_parent_attach")

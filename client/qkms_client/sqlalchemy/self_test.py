@@ -37,7 +37,8 @@ def _compile_custom(element: _Custom, compiler: Any, **options: Any) -> str:
 
 def require_working_guard(allows: Judge, dialect: sa.Dialect) -> None:
     """Raises InvalidRequestError, at every call, if the guard misjudges a known statement."""
-    if problem := _find_problem(allows, "postgresql" if dialect.name == "postgresql" else "sqlite"):
+    database = {"postgresql": "postgresql", "mysql": "mysql", "mariadb": "mysql"}.get(dialect.name, "sqlite")
+    if problem := _find_problem(allows, database):
         raise InvalidRequestError(
             f"encrypted columns are not safe with SQLAlchemy {sa.__version__}: {problem}. The statement was not "
             "run; upgrade qkms, or install an earlier SQLAlchemy"
@@ -76,7 +77,7 @@ def _list_cases(upsert: Callable[[sa.Table], Any]) -> Iterator[tuple[str, bool, 
     computed = sa.func.lower(plain)
     renamed = rows.cte().alias()
     anonymous = sa.select(key, secret.label(None)).subquery()
-    variant = sa.String().with_variant(_build_type("variant"), "sqlite", "postgresql")
+    variant = sa.String().with_variant(_build_type("variant"), "sqlite", "postgresql", "mysql")
     yield "a plain SELECT", True, rows.order_by(key)
     yield "an assigned value", True, table.update().values({secret: "value"})
     yield "DISTINCT with the primary key", True, rows.distinct()
@@ -99,11 +100,11 @@ def _list_cases(upsert: Callable[[sa.Table], Any]) -> Iterator[tuple[str, bool, 
     yield "an ordered assignment", False, table.update().ordered_values((secret, computed))
     yield "an expression among several rows", False, table.insert().values([{"secret": sa.func.lower("a")}] * 2)
     yield "INSERT from SELECT", False, table.insert().from_select(["secret"], sa.select(plain))
-    yield (
-        "an upsert",
-        False,
-        upsert(table).on_conflict_do_update(index_elements=[key], set_={secret: plain}),
-    )
+    insert = upsert(table)
+    if hasattr(insert, "on_duplicate_key_update"):
+        yield "an upsert", False, insert.on_duplicate_key_update(secret=plain)
+    else:
+        yield "an upsert", False, insert.on_conflict_do_update(index_elements=[key], set_={secret: plain})
 
 
 def _build_type(name: str) -> EncryptedString:

@@ -6,6 +6,7 @@ from uuid import uuid4
 import pytest
 import sqlalchemy as sa
 
+from other_servers.mariadb import run_mariadb
 from other_servers.postgres import run_postgres
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
@@ -29,7 +30,13 @@ def postgres():
         yield url
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(scope="session")
+def mariadb():
+    with run_mariadb() as url:
+        yield url
+
+
+@pytest.fixture(params=["sqlite", "postgresql", "mariadb"])
 def create_engine(request, tmp_path):
     """Returns a function that creates an empty database, and returns its engine."""
 
@@ -37,8 +44,8 @@ def create_engine(request, tmp_path):
     def create():
         name = f"test_{uuid4().hex}"
         url = f"sqlite:///{tmp_path}/{name}.db"
-        if request.param == "postgresql":
-            url = request.getfixturevalue("postgres")
+        if request.param != "sqlite":
+            url = request.getfixturevalue("postgres" if request.param == "postgresql" else "mariadb")
             with sa.create_engine(url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool).connect() as admin:
                 admin.exec_driver_sql(f"CREATE DATABASE {name}")
             url = url.set(database=name)

@@ -20,6 +20,8 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 SECRET = "hunter" + "2"
 only_postgresql = pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+without_mariadb = pytest.mark.parametrize("create_engine", ["sqlite", "postgresql"], indirect=True)
+"""For tests that take long, or need what MariaDB lacks, such as FULL JOIN or UPDATE with RETURNING."""
 
 
 @pytest.fixture(scope="module")
@@ -68,6 +70,7 @@ def check(pair, *, same=(), refused=()):
     assert not problems, "\n".join(problems)
 
 
+@without_mariadb
 @pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
 @pytest.mark.parametrize(
     "seeds",
@@ -214,6 +217,7 @@ def read(build):
     return bind
 
 
+@without_mariadb
 def test_keys_carry_through_nested_queries(compare):
     def twice(query, method="union"):
         return getattr(query, method)(query)
@@ -339,6 +343,7 @@ def test_everyday_queries_are_allowed(compare, loader):
     check(compare(), same=list(map(read, same)))
 
 
+@without_mariadb
 def test_names_are_resolved(compare):
     def count(m):
         return sa.select(sa.func.count()).select_from(m.User)
@@ -367,6 +372,7 @@ def test_names_are_resolved(compare):
     )
 
 
+@without_mariadb
 def test_writes_and_raw_sql(compare):
     def upsert(m, **options):
         def run_upsert(session):

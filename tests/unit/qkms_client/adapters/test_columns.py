@@ -14,7 +14,7 @@ from alembic.autogenerate import compare_metadata, produce_migrations, render_py
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy import orm
-from sqlalchemy.dialects import postgresql, sqlite
+from sqlalchemy.dialects import mysql, postgresql, sqlite
 from sqlalchemy.exc import ArgumentError, IntegrityError, InvalidRequestError, ResourceClosedError, StatementError
 
 from basics.unique_keys import create_key
@@ -75,6 +75,20 @@ def db(kms, engine):
     return SimpleNamespace(User=User, key=key, index_key=index_key, run=run, find=find, add=add)
 
 
+def build_insert(engine, table):
+    return {"sqlite": sqlite, "postgresql": postgresql, "mysql": mysql}[engine.name].insert(table)
+
+
+def list_new_values(insert):
+    return insert.inserted if isinstance(insert, mysql.Insert) else insert.excluded
+
+
+def on_conflict(insert, **changes):
+    if isinstance(insert, mysql.Insert):
+        return insert.on_duplicate_key_update(**changes)
+    return insert.on_conflict_do_update(index_elements=["id"], set_=changes)
+
+
 def test_guide_works_with_its_permissions_through_retirement(engine, tmp_path):
     allowed = ("crypto.encrypt", "crypto.decrypt", "crypto.lease", "crypto.mac")
     rules = [Rule(principals=("*/operator",), actions=("*",)), Rule(principals=("*/shop",), actions=allowed)]
@@ -109,8 +123,8 @@ def test_values_return_unchanged_and_are_stored_encrypted(db, engine):
 
 def test_leased_values_need_no_call(db, kms, monkeypatch):
     calls = count_calls(monkeypatch, kms, "encrypt", "decrypt", "mac")
-    added = db.run(sa.insert(db.User).returning(db.User.photo), [{"photo": bytes([n])} for n in range(20)])
-    assert sorted(row.photo[0] for row in added) == list(range(20))
+    db.run(sa.insert(db.User), [{"photo": bytes([n])} for n in range(20)])
+    assert sorted(row.photo[0] for row in db.run(sa.select(db.User.photo))) == list(range(20))
     assert calls == []
 
 
@@ -127,7 +141,8 @@ def test_the_rows_of_a_statement_share_a_batch_of_indexes(db, kms, engine, monke
             session.execute(sa.update(db.User), [row | {"id": number} for number, row in enumerate(rows, 1)])
         else:
             session.execute(sa.insert(db.User.__table__ if way == "core" else db.User), rows)
-    assert calls == ["batch"]
+    is_row_by_row = way == "flush" and not engine.dialect.insert_returning  # as on MySQL
+    assert calls == (["mac"] * 3 if is_row_by_row else ["batch"])
     assert [db.find(db.User.email == email) for email in (ADA, BOB, EVE)] == [[1], [2], [3]]
 
 
@@ -217,26 +232,30 @@ def test_cached_loaders_search_for_each_value_anew(db, engine):
         assert db.run(sa.select(Order.id).where(Order.user.has(email=email))) == [(number,)]
 
 
-def test_search_uses_the_index_of_the_database(db, engine):
+def test_search_uses_the_index_of_the_database(db, engine, request):
+    if getattr(engine.dialect, "is_mariadb", False):
+        request.applymarker(pytest.mark.xfail(strict=True, reason="MariaDB uses no index for an expression"))
+    db.add(ADA)
     query = sa.select(db.User.id).where(db.User.email == ADA)
     sql = query.compile(engine, compile_kwargs={"literal_binds": True})
     with engine.connect() as connection:
         explain = "EXPLAIN QUERY PLAN" if engine.name == "sqlite" else "EXPLAIN"
+        explain += " FORMAT=TRADITIONAL" if engine.name == "mysql" else ""
         assert "ix_users_email" in str(connection.exec_driver_sql(f"{explain} {sql}").all())
 
 
 def test_every_kind_of_write_keeps_the_index(db, engine):
     user = db.User
     table = db.User.__table__
-    insert = (sqlite if engine.name == "sqlite" else postgresql).insert(table)
+    insert = build_insert(engine, table)
     db.run(insert.values([{"id": 1, "email": "a"}, {"id": 2, "email": "b"}]))
     upsert = insert.values(id=1, email="f")
     writes = {
         "c": (sa.update(user).where(user.email == "a").values(email="c"), None),
         "d": (sa.update(user), [{"id": 1, "email": "d"}]),
         "e": (table.update().where(table.c.id == 1).values(email=sa.bindparam("new")), [{"new": "e"}] * 2),
-        "f": (upsert.on_conflict_do_update(index_elements=["id"], set_={"email": upsert.excluded.email}), None),
-        "g": (upsert.on_conflict_do_update(index_elements=["id"], set_={"email": "g"}), None),
+        "f": (on_conflict(upsert, email=list_new_values(upsert).email), None),
+        "g": (on_conflict(upsert, email="g"), None),
     }
     for value, write in writes.items():
         db.run(*write)
@@ -284,7 +303,7 @@ def test_statements_that_would_go_wrong_are_refused(db, engine):
     email = db.User.email
     value = ADA
     ids = sa.select(user.id)
-    upsert = (sqlite if engine.name == "sqlite" else postgresql).insert(user).values(id=1)
+    upsert = build_insert(engine, user).values(id=1)
     statements = [
         lambda: ids.where(email.like("a%")),
         lambda: ids.where(email > "a"),
@@ -327,7 +346,9 @@ def test_statements_that_would_go_wrong_are_refused(db, engine):
         lambda: sa.update(user).values(email=sa.bindparam("a", callable_=lambda: BOB).label("b")),
         lambda: sa.insert(user).from_select(["email"], sa.select(user.backup)),
         lambda: sa.insert(user).from_select(["email"], sa.select(sa.literal(BOB))),
-        lambda: upsert.on_conflict_do_update(index_elements=["id"], set_={"email": sa.literal(BOB)}),
+        lambda: on_conflict(upsert, email=sa.literal(BOB)),
+        lambda: on_conflict(upsert, email=sa.func.lower(BOB)),
+        lambda: on_conflict(upsert, email=list_new_values(upsert).backup),
     ]
     accepted = []
     for number, build in [*enumerate(statements)] * 2:  # compiled, then cached
@@ -456,6 +477,7 @@ def test_value_is_bound_to_its_column_and_its_index(db):
 
 def test_renamed_column_keeps_its_values_by_name(db, kms):
     db.add(ADA)
+    db.run(sa.schema.DropIndex(*db.User.__table__.indexes))  # MySQL renames no column of such an index
     db.run("ALTER TABLE users RENAME COLUMN email TO address")
     kind = EncryptedString(kms, db.key, index_key=db.index_key, name="users.email")
     table = sa.Table("users", sa.MetaData(), sa.Column("address", kind))
@@ -523,8 +545,9 @@ def test_alembic_migration_needs_no_client(db, engine):
     metadata.drop_all(engine)
     with engine.begin() as connection:
         context = MigrationContext.configure(connection)
-        code = render_python_code(produce_migrations(context, metadata).upgrade_ops, render_item=render_item)
-        assert "sa.Column('email', sa.LargeBinary()" in code
+        operations = produce_migrations(context, metadata).upgrade_ops
+        code = render_python_code(operations, render_item=render_item, migration_context=context)
+        assert f"sa.Column('email', sa.LargeBinary({16777215 if engine.name == 'mysql' else ''})" in code
         exec(f"if True:\n    {code}", {"sa": sa, "op": Operations(context)})  # noqa: S102
         assert compare_metadata(context, metadata) == []
     db.add(ADA)
@@ -584,7 +607,7 @@ def test_reencrypt_adds_or_replaces_an_index(db, kms, engine, monkeypatch):
     monkeypatch.setattr(rotation, "PAGE_ROWS", 2)
 
     def define(index_key):
-        keys = [sa.Column("a", sa.Text, primary_key=True), sa.Column("b", sa.Integer, primary_key=True)]
+        keys = [sa.Column("a", sa.String(1), primary_key=True), sa.Column("b", sa.Integer, primary_key=True)]
         return sa.Table(
             "t", sa.MetaData(), *keys, sa.Column("v", EncryptedBytes(kms, db.key, index_key=index_key))
         )

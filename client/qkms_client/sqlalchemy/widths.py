@@ -1,0 +1,121 @@
+"""Refuses a write that MySQL or MariaDB would cut, before it is sent.
+
+Outside strict mode, under INSERT IGNORE, and in the later rows of a MyISAM table, these databases cut a value to
+its column and report success. A cut cell can never be decrypted. Their warning comes too late, because the former
+value may be gone by then, so we ask for the column's type first.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+import sqlalchemy as sa
+from sqlalchemy import event
+from sqlalchemy.exc import DataError
+from sqlalchemy.sql.compiler import SQLCompiler
+
+from qkms.crypto.limits import MAX_DATA_BYTES
+from qkms_client.sqlalchemy.assignments import list_assignments
+from qkms_client.sqlalchemy.columns import MYSQL, EncryptedType, find_encrypted
+from qkms_client.sqlalchemy.guard import list_elements
+
+_BLOBS = {"tinyblob": 2**8 - 1, "blob": 2**16 - 1, "mediumblob": 2**24 - 1, "longblob": 2**32 - 1}
+
+_KNOWN: WeakKeyDictionary[Any, dict[Any, "Width"]] = WeakKeyDictionary()
+"""By transaction, the widths that its present run of writes has looked up. Any other statement may change them."""
+
+
+class Width(NamedTuple):
+    """A column's type in the database, and the longest cell that it stores unchanged."""
+
+    column: str
+    declared: str
+    max_bytes: int
+
+    def describe(self, needed: int) -> str:
+        """Explains why a cell of that many bytes is not written."""
+        return (
+            f"{self.column} is {self.declared} in the database, which would damage an encrypted value of "
+            f"{needed} bytes; make the column a MEDIUMBLOB (docs/reference/columns.md)"
+        )
+
+
+def fetch_width(
+    connection: sa.Connection, column: sa.ColumnClause[Any], options: Mapping[str, Any]
+) -> Width | None:
+    """Returns None on other databases, and for a column that the table lacks, which the statement will report."""
+    if connection.dialect.name not in MYSQL:
+        return None
+    table: Any = column.table
+    schema = (options.get("schema_translate_map") or {}).get(table.schema, table.schema)
+    name = ".".join(connection.dialect.identifier_preparer.quote(part) for part in (schema, table.name) if part)
+    for field, declared, *_ in connection.exec_driver_sql(f"SHOW COLUMNS FROM {name}").all():
+        if field.lower() == column.name.lower():
+            kind = (declared if isinstance(declared, str) else declared.decode()).split()[0]
+            # A text column changes the bytes, and BINARY(n) pads them.
+            size = re.fullmatch(r"varbinary\((\d+)\)", kind)
+            return Width(f"{table.name}.{column.name}", kind, int(size[1]) if size else _BLOBS.get(kind, 0))
+    return None
+
+
+@event.listens_for(sa.Engine, "before_cursor_execute")
+def _check_write(connection: Any, cursor: Any, sql: str, parameters: Any, context: Any, many: bool) -> None:
+    """Raises DataError, as the database does in its strict mode."""
+    if connection.dialect.name not in MYSQL or (transaction := connection.get_transaction()) is None:
+        return
+    known = _KNOWN.pop(transaction, {})
+    if context is None or not (context.isinsert or context.isupdate):
+        return
+
+    def look_up(column: sa.ColumnClause[Any]) -> Width | None:
+        key = column, str(context.execution_options.get("schema_translate_map"))
+        if key not in known and (width := fetch_width(connection, column, context.execution_options)):
+            known[key] = width
+        return known.get(key)
+
+    targets, sources = _find_columns(context.compiled)
+    for kind, target in targets:
+        sizes = list(_measure_values(context, kind))
+        sizes += [
+            width.max_bytes for other, each in sources if other.name == kind.name and (width := look_up(each))
+        ]
+        needed = min(max(sizes, default=0), MAX_DATA_BYTES + kind._get_cells().overhead)
+        if needed and (width := look_up(target)) and needed > width.max_bytes:
+            raise DataError(None, None, ValueError(width.describe(needed)))
+    _KNOWN[transaction] = known
+
+
+Columns = list[tuple[EncryptedType[Any], sa.ColumnClause[Any]]]
+
+
+def _find_columns(compiled: Any) -> tuple[Columns, Columns]:
+    """Returns the encrypted columns that a statement can write, and those from which it copies cells."""
+    if "_qkms_columns" not in vars(compiled):
+        statement = compiled.compile_state.statement
+        assigned = list(list_assignments(statement))
+        targets = [*statement.table.c, *(target for target, _ in assigned)]  # an UPDATE can have several tables
+        sources = list_elements(value for _, value in assigned)
+        compiled._qkms_columns = _list_encrypted(targets, compiled), _list_encrypted(sources, compiled)
+    found: tuple[Columns, Columns] = compiled._qkms_columns
+    return found
+
+
+def _list_encrypted(elements: list[Any], compiled: SQLCompiler) -> Columns:
+    bases = {base for each in elements if isinstance(each, sa.ColumnElement) for base in each.base_columns}
+    return [
+        (kind, base)
+        for base in bases
+        if isinstance(base, sa.ColumnClause)
+        and isinstance(base.table, sa.TableClause)
+        and (kind := find_encrypted(base.type, compiled.dialect))
+    ]
+
+
+def _measure_values(context: Any, kind: EncryptedType[Any]) -> Iterator[int]:
+    """Yields the size of each cell that a statement's parameters have for a column."""
+    for bind, name in context.compiled.bind_names.items():
+        if (other := find_encrypted(bind.type, context.dialect)) and other.name == kind.name:
+            for row in context.compiled_parameters:
+                if row.get(name) is not None:
+                    yield len(other._encode(row[name])) + other._get_cells().overhead

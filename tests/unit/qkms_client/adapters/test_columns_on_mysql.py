@@ -1,0 +1,227 @@
+"""What MySQL and MariaDB do differently: they cut values, hide triggers, and spell indexes in their own ways."""
+
+from types import SimpleNamespace
+
+import pytest
+import sqlalchemy as sa
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy import orm
+from sqlalchemy.dialects import mysql
+from sqlalchemy.exc import DataError, IntegrityError
+
+from basics.unique_keys import create_key
+from qkms_client.sqlalchemy import EncryptedString, Reencryption, blind_index, reencrypt
+from qkms_client.sqlalchemy.triggers import grants_trigger
+from sdk_rigs.adapter_guides import load_guide
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+ADA = "ada@example.com"
+EVE = "ève@example.com"
+FITS = "a" * (130 - 109)
+"""The longest indexed value in a varbinary(130)."""
+
+
+@pytest.fixture
+def db(kms, mariadb):
+    key = create_key(kms, allow_leases=True)
+    name = key.replace("-", "_")
+    index_key = create_key(kms, "HMAC_SHA256", allow_older_versions=True)
+    with sa.create_engine(mariadb, poolclass=sa.NullPool).begin() as admin:
+        admin.exec_driver_sql(f"CREATE DATABASE {name}")
+    engine = sa.create_engine(mariadb.set(database=name))
+
+    def run(statement, parameters=None):
+        with engine.begin() as connection:
+            result = connection.execute(
+                sa.text(statement) if isinstance(statement, str) else statement, parameters
+            )
+            return result.all() if result.returns_rows else None
+
+    def define(table="users", declared=None, options="", **more):
+        if declared:
+            run(f"CREATE TABLE {table} (id int PRIMARY KEY AUTO_INCREMENT, email {declared}) {options}")
+        kind = EncryptedString(kms, key, index_key=index_key, name="users.email")
+        columns = sa.Column("id", sa.Integer, primary_key=True), sa.Column("email", kind, **more)
+        return sa.Table(table, sa.MetaData(), *columns)
+
+    yield SimpleNamespace(engine=engine, run=run, define=define, name=name)
+    engine.dispose()
+
+
+@pytest.mark.parametrize("declared", ["varbinary(100)", "binary(200)"])
+@pytest.mark.parametrize("storage", ["InnoDB", "MyISAM"])
+def test_reencrypt_leaves_a_value_whose_cell_would_not_fit(db, declared, storage):
+    users = db.define("users", declared, f"ENGINE={storage}")
+    db.run("INSERT INTO users (email) VALUES (:email)", {"email": ADA})
+    before = db.run("SELECT email FROM users")
+    result = reencrypt(db.engine, users.c.email, from_plaintext=True)
+    assert (result.rewritten, result.remaining, db.run("SELECT email FROM users")) == (0, 1, before)
+    assert f"users.email is {declared} in the database" in result.failed[1,]
+    db.run("ALTER TABLE users MODIFY email MEDIUMBLOB")
+    assert reencrypt(db.engine, users.c.email, from_plaintext=True) == Reencryption(1, 0, {})
+
+
+def test_no_kind_of_write_stores_a_cut_cell(db):
+    users = db.define("users", "varbinary(130)", "ENGINE=MyISAM")  # has no rollback
+    wide = db.define("wide", "blob")
+    long = FITS + "a"
+    db.run(users.insert().values(email=FITS))
+    db.run(wide.insert().values(email=long))
+    defaulted = db.define(default=long)
+    alias = users.alias()
+    writes = [
+        (users.insert().values(email=long), None),
+        (users.insert(), [{"email": ADA}, {"email": long}]),
+        (users.insert().values([{"email": ADA}, {"email": long}]), None),
+        (users.insert().prefix_with("IGNORE"), {"email": long}),
+        (defaulted.insert(), None),
+        (users.update().values(email=long), None),
+        (users.update().values(email=sa.bindparam("new")), [{"new": ADA}, {"new": long}]),
+        (sa.update(alias).values(email=long), None),
+        (wide.update().where(wide.c.id == users.c.id).values({users.c.email: long}), None),
+        (mysql.insert(users).values(id=1, email=ADA).on_duplicate_key_update(email=long), None),
+        (users.insert().from_select(["email"], sa.select(wide.c.email)), None),
+        (users.update().values(email=sa.select(wide.c.email).scalar_subquery()), None),
+    ]
+    for write in writes * 2:  # compiled, then cached
+        with pytest.raises(DataError, match=r"users\.email is varbinary\(130\).*MEDIUMBLOB") as caught:
+            db.run(*write)
+        assert long not in str(caught.value)
+    assert db.run(users.select()) == [(1, FITS)]
+    db.run(wide.insert().from_select(["email"], sa.select(users.c.email)))
+
+
+def test_the_orm_stores_no_cut_cell_in_a_translated_schema(db):
+    class User:
+        pass
+
+    orm.registry().map_imperatively(User, db.define("users", "varbinary(130)"))
+    elsewhere = sa.create_engine(db.engine.url.set(database="mysql"), poolclass=sa.NullPool)
+    with orm.Session(elsewhere.execution_options(schema_translate_map={None: db.name})) as session:
+        session.add(user := User(email=FITS))
+        session.commit()
+        with pytest.raises(DataError):
+            session.execute(sa.update(User).values(email=FITS + "a"))
+        user.email += "a"
+        with pytest.raises(DataError):
+            session.flush()
+
+
+def test_consecutive_writes_share_a_look_up_until_another_statement_runs(db):
+    users = db.define("users", "varbinary(200)")
+    statements = []
+    sa.event.listen(db.engine, "after_cursor_execute", lambda *facts: statements.append(facts[2].split()[0]))
+    with db.engine.begin() as connection:
+        for _ in range(3):
+            connection.execute(users.insert().values(email=ADA))
+        assert statements == ["SHOW", "INSERT", "INSERT", "INSERT"]
+        connection.exec_driver_sql("ALTER TABLE users MODIFY email varchar(200) CHARACTER SET latin1")
+        with pytest.raises(DataError, match=r"varchar\(200\)"):
+            connection.execute(users.insert().values(email=ADA))
+
+
+def test_a_blob_of_an_earlier_release_refuses_only_the_longest_values(db):
+    users = db.define("users", "blob")
+    db.run(users.insert().values(email="a" * (65_535 - 109)))
+    with pytest.raises(DataError):
+        db.run(users.insert().values(email="a" * 65_500))
+    assert [len(row.email) for row in db.run(users.select())] == [65_535 - 109]
+
+
+def test_an_index_of_several_columns_is_unique(db):
+    users = db.define("order")
+    users.append_column(sa.Column("tenant", sa.Integer))
+    sa.Index("ix_pair", users.c.tenant, blind_index(users.c.email), unique=True)
+    users.create(db.engine)
+    db.run(users.insert(), [{"tenant": 1, "email": ADA}, {"tenant": 2, "email": ADA}, {"tenant": 1, "email": EVE}])
+    with pytest.raises(IntegrityError):
+        db.run(users.insert().values(tenant=1, email=ADA))
+
+
+def test_a_user_who_may_only_update_fires_no_trigger(db):
+    users = db.define("users", "blob")
+    db.run("CREATE TRIGGER on_change BEFORE UPDATE ON users FOR EACH ROW SET new.id = new.id + 1")
+    db.run(f"CREATE USER {db.name}@localhost")
+    db.run(f"GRANT SELECT, UPDATE ON {db.name}.* TO {db.name}@localhost")
+    limited = sa.create_engine(db.engine.url.set(username=db.name), poolclass=sa.NullPool)
+    with pytest.raises(ValueError, match=r"on_change|grant this user TRIGGER"):
+        reencrypt(limited, users.c.email, allowed_triggers=[])
+    db.run("DROP TRIGGER on_change")
+    db.run(f"GRANT TRIGGER ON {db.name}.users TO {db.name}@localhost")
+    assert reencrypt(limited, users.c.email, allowed_triggers=[]) == Reencryption(0, 0, {})
+
+
+@pytest.mark.parametrize(
+    ("grants", "is_granted"),
+    [
+        (["GRANT SELECT, UPDATE ON `my_db`.* TO"], False),
+        (["GRANT SELECT, UPDATE (`TRIGGER`) ON `my_db`.`users` TO"], False),
+        (["GRANT TRIGGER ON `my_db`.`orders` TO", "GRANT TRIGGER ON `other`.* TO"], False),
+        (["GRANT TRIGGER ON *.* TO", "REVOKE TRIGGER ON `my_db`.* FROM"], False),
+        (["GRANT TRIGGER ON `m%`.* TO", "GRANT UPDATE ON `my_db`.* TO"], False),
+        (["GRANT UPDATE, TRIGGER ON `my_db`.`users` TO"], True),
+        (["GRANT ALL PRIVILEGES ON `m%`.* TO", "GRANT TRIGGER ON `my\\_db`.* TO"], True),
+        (["GRANT EVENT, TRIGGER, CREATE ROLE ON *.* TO", "GRANT BACKUP_ADMIN,BINLOG_ADMIN ON *.* TO"], True),
+    ],
+)
+def test_mysql_shows_triggers_only_with_the_privilege(grants, is_granted):
+    lines = ["GRANT USAGE ON *.* TO", *grants, "GRANT `role`@`%` TO"]
+    assert grants_trigger([f"{line} `shop`@`%`" for line in lines], "my_db", "users") is is_granted
+
+
+@pytest.fixture(scope="module")
+def guide(kms, tmp_path_factory):
+    kms.create_key("users")
+    kms.create_key("users-index", algorithm="HMAC_SHA256", allow_older_versions=True)
+    model = load_guide("columns.md", kms, tmp_path_factory.mktemp("guide"))["User"]
+    upgrade = load_guide("../reference/columns.md", kms, tmp_path_factory.mktemp("reference"))["upgrade"]
+    upgrade.__globals__.update(User=model, reencrypt=reencrypt)
+
+    def migrate(engine):
+        with engine.connect() as connection:
+            context = MigrationContext.configure(connection)
+            with Operations.context(context), context.begin_transaction(_per_migration=True):
+                upgrade()
+
+    return SimpleNamespace(User=model, migrate=migrate)
+
+
+def fill(db):
+    db.define("users", "varchar(100) COLLATE utf8mb4_bin NOT NULL UNIQUE, passport blob")
+    db.run("INSERT INTO users (email) VALUES (:email)", [{"email": ADA}, {"email": EVE}])
+
+
+def test_the_migration_encrypts_a_column(db, guide):
+    fill(db)
+    for _ in range(2):  # An interrupted migration runs again.
+        guide.migrate(db.engine)
+    user = guide.User
+    assert db.run(sa.select(user.id, user.email).where(user.email.in_([ADA, EVE]))) == [(1, ADA), (2, EVE)]
+    assert all(b"example" not in cell for (cell,) in db.run("SELECT email FROM users"))
+    for refused in (EVE, None):
+        with pytest.raises(IntegrityError):
+            db.run(sa.insert(user).values(email=refused))
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "ALTER TABLE users ADD UNIQUE (email, id)",
+        "ALTER TABLE users ADD INDEX (email)",
+        "ALTER TABLE users ADD CHECK (email <> 'root')",
+        "ALTER TABLE users ADD domain varchar(100) AS (substring_index(email, '@', -1))",
+        "ALTER TABLE users ALTER email SET DEFAULT 'nobody'",
+        "ALTER TABLE users MODIFY email varchar(100)",
+        "ALTER TABLE users MODIFY email varchar(100) COLLATE latin1_bin",
+        "CREATE TRIGGER lowered BEFORE INSERT ON users FOR EACH ROW SET new.email = lower(new.email)",
+    ],
+)
+def test_the_migration_changes_nothing_if_it_would_change_a_constraint(db, guide, statement):
+    fill(db)
+    db.run(statement)
+    before = db.run("SHOW CREATE TABLE users")
+    with pytest.raises(RuntimeError, match=r"would see ciphertexts|may ignore case"):
+        guide.migrate(db.engine)
+    assert db.run("SHOW CREATE TABLE users") == before
