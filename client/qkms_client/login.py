@@ -9,6 +9,7 @@ from pathlib import Path
 from qkms.fs.redaction import is_jwt
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile_values import is_address, parse_file, quote
+from qkms_client.types.arguments import plain_text
 from qkms_client.types.frozen import frozen
 from qkms_client.types.tracebacks import hides_locals
 
@@ -47,7 +48,9 @@ class Login:
         for address in addresses:
             if not is_address(address):
                 raise ProfileInvalid(f"login.addresses: {quote(address)} is not host:port")
-        object.__setattr__(self, "addresses", tuple(addresses))
+        object.__setattr__(self, "addresses", tuple(map(plain_text, addresses)))
+        for name in ("token_variable", "github_audience", "issuer", "trust_domain"):
+            object.__setattr__(self, name, plain_text(getattr(self, name)))
         if sum(getattr(self, name) not in (None, "") for name in _SOURCES) != 1:
             raise ProfileInvalid(f"login: give exactly one of {', '.join(_SOURCES[:-1])} or, in code, token")
         if self.token_file is not None:

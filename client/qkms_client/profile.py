@@ -56,6 +56,7 @@ from qkms_client.profile_variables import (
     name_variable,
     read_variables,
 )
+from qkms_client.types.arguments import plain_text
 from qkms_client.types.frozen import frozen
 from qkms_client.types.tracebacks import hides_locals
 
@@ -119,6 +120,10 @@ class Profile:
             self._check_login()
         elif not self.endpoints:
             raise ProfileInvalid('endpoints: add at least one node: node id = "host:port"')
+        endpoints = {plain_text(node): plain_text(address) for node, address in self.endpoints.items()}
+        object.__setattr__(self, "endpoints", endpoints)
+        for name in ("proxy", "site"):
+            object.__setattr__(self, name, plain_text(getattr(self, name)))
         for node, address in self.endpoints.items():
             if not is_address(address):
                 raise ProfileInvalid(f"endpoints.{node}: {quote(address)} is not host:port")

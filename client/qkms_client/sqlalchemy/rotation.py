@@ -16,6 +16,7 @@ from qkms_client.sqlalchemy.columns import BINARY, EncryptedString, EncryptedTyp
 from qkms_client.sqlalchemy.triggers import check_triggers
 from qkms_client.sqlalchemy.widths import fetch_width
 from qkms_client.types import Key
+from qkms_client.types.arguments import plain_text
 from qkms_client.types.names import key_name
 from qkms_client.types.tracebacks import hides_locals
 
@@ -104,6 +105,7 @@ def reencrypt(
         raise TypeError(f"from_plaintext must be True or False, not {type(from_plaintext).__name__}")
     if isinstance(allowed_triggers, str) or not isinstance(allowed_triggers, Collection | None):
         raise TypeError(f"allowed_triggers must be a list of names, not {type(allowed_triggers).__name__}")
+    from_name = plain_text(from_name)
     cells = kind._get_cells()
     former = replace(
         cells, key=cells.key if from_key is None else key_name(from_key), name=from_name or cells.name

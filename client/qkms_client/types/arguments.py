@@ -1,13 +1,13 @@
 """Checks the arguments of SDK functions against their annotations, and names one that does not fit.
 
 Any buffer is accepted where bytes are. The function gets a copy, so that reusing the buffer cannot change a call
-that is still to be sent. Sets are sorted.
+that is still to be sent. Sets are sorted, and a member of an enum of strings becomes its text.
 """
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import is_dataclass
-from enum import IntEnum
+from enum import Enum, IntEnum
 from functools import cache, wraps
 from numbers import Integral, Real
 from types import NoneType, UnionType
@@ -113,6 +113,11 @@ def checked_calls(client: type[T]) -> type[T]:
     return client
 
 
+def plain_text(value: T) -> T | str:
+    """Returns the text of a member of `class Keys(str, Enum)`, which a format string shows as `Keys.CARDS`."""
+    return str.__str__(value) if isinstance(value, str) and isinstance(value, Enum) else value
+
+
 def _coerce(name: str, value: Any, hint: Any) -> Any:
     """Converts the value for the function. The error never quotes the value, because it may be secret."""
     kinds, plain = _kinds(hint)
@@ -152,6 +157,8 @@ def _coerce_elements(name: str, value: Any, kind: Any, of: tuple[Any, ...]) -> A
         return bytes(value)
     if isinstance(kind, type) and issubclass(kind, IntEnum):
         return kind(value)
+    if kind is str:
+        return plain_text(value)
     if not of or not isinstance(kind, type) or not issubclass(kind, Iterable):
         return value
     if issubclass(kind, Mapping):

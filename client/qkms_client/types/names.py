@@ -2,6 +2,7 @@
 
 from uuid import UUID
 
+from qkms_client.types.arguments import plain_text
 from qkms_client.types.keys import Key, KeyVersion
 
 
@@ -9,7 +10,7 @@ def key_name(key: str | Key) -> str:
     """Converts `payments`, `keys/payments` or a Key to `keys/payments`."""
     if isinstance(key, Key):
         return key.name
-    return key if key.startswith("keys/") else f"keys/{key}"
+    return "keys/" + key.removeprefix("keys/")
 
 
 def version_name(key: str | Key | KeyVersion, version: int | None) -> str:
@@ -34,7 +35,7 @@ def needed_version(version: int | None, known: int | None, what: str) -> int:
 
 def session_id(session: str | UUID) -> str:
     """Converts a UUID, its text, or `sessions/{uuid}` to the canonical UUID. Raises ValueError."""
-    text = str(session).removeprefix("sessions/")
+    text = str(plain_text(session)).removeprefix("sessions/")
     try:
         return str(UUID(text))
     except ValueError:
@@ -44,6 +45,6 @@ def session_id(session: str | UUID) -> str:
 def request_id(value: str | UUID) -> str:
     """Converts a UUID or its text to the canonical UUID. Raises ValueError."""
     try:
-        return str(UUID(str(value)))
+        return str(UUID(str(plain_text(value))))
     except ValueError:
         raise ValueError(f"{value!r} is not a request_id: it must be a UUID") from None
