@@ -37,6 +37,12 @@ _NONCE = bytes(12)
 # length, and as the last part it needs none.
 _KEY_INFO = labels.lp(labels.SEALED_DATA) + RANDOM_BYTES.to_bytes(2, "big")
 _HEADER_AAD = labels.lp(labels.SEALED_DATA) + _RANDOM_END.to_bytes(2, "big")
+_ENCODINGS = (
+    ((b"AQ",), "looks like base64; decode it first"),
+    ((b"01", b"\\x01"), "looks like hexadecimal text; decode it first"),
+    ((b"b'", b'b"'), "looks like the result of str(bytes); store the bytes, and repair it with ast.literal_eval"),
+)
+"""How FORMAT and the first byte of a version begin in each encoding."""
 
 MakeAead = Callable[[bytes], AESGCM | ChaCha20Poly1305]
 
@@ -46,11 +52,21 @@ def ciphertext_version(ciphertext: bytes) -> int:
     if len(ciphertext) < OVERHEAD:
         raise CiphertextMalformed(f"has {len(ciphertext)} bytes; a ciphertext has at least {OVERHEAD}")
     if ciphertext[:1] != FORMAT:
+        if bytes(ciphertext).isascii():  # 72 of its bytes are random, so a later format is practically never ASCII
+            raise CiphertextMalformed(_describe_text(bytes(ciphertext)))
         raise CiphertextMalformed(f"has format {ciphertext[0]}; this node reads format {FORMAT[0]}")
     version = int.from_bytes(ciphertext[1:_VERSION_END], "big")
     if version == 0:
         raise CiphertextMalformed("names key version 0; versions start at 1")
     return version
+
+
+def _describe_text(text: bytes) -> str:
+    """Names the likely way in which a ciphertext became text. Quotes nothing, because it may be a plaintext."""
+    for starts, advice in _ENCODINGS:
+        if text.startswith(starts):
+            return advice
+    return "is text, but a ciphertext is binary; pass the bytes that encrypt returned"
 
 
 class Cipher:

@@ -1,16 +1,18 @@
 """Every call names an argument of the wrong type, and accepts any buffer as bytes."""
 
+import base64
 import inspect
 import typing
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from enum import Enum
 from typing import Any
 
 import pytest
 
 from qkms.crypto.wrapping import Method, WrappingPrivateKey, wrap
 from qkms_client import AsyncClient, Client, Grade, Rule, at_least, batch, bounded
-from qkms_client.errors import ProfileInvalid
+from qkms_client.errors import CiphertextMalformed, ProfileInvalid
 from qkms_client.formats import private_keys
 from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm
@@ -170,6 +172,47 @@ def test_a_profile_accepts_paths_as_strings_and_names_invalid_ones(server: Memor
         assert client.get_key("payments").primary_version == 1
     with pytest.raises(ProfileInvalid, match=r"^PROFILE_INVALID: ca: 7 is not a path$"):
         replace(profile, ca=7)  # type: ignore[arg-type]
+
+
+def test_a_member_of_an_enum_of_strings_counts_as_its_text(server: MemoryServer) -> None:
+    class Names(str, Enum):  # noqa: UP042
+        KEY = "cards"
+        SERVICE = "shop"
+        TENANT = "acme"
+        NODE = "memory-1"
+        ADDRESS = server.address
+
+    profile = replace(server.profile(Names.SERVICE), endpoints={Names.NODE: Names.ADDRESS})
+    assert profile.principal() == "spiffe://qkms.dev/service/shop"
+    with Client(profile) as kms:
+        assert kms.create_key(Names.KEY, allow_leases=True).name == kms.get_key(Names.KEY).name == "keys/cards"
+        context: dict[str, str] = {Names.TENANT: Names.TENANT}
+        (batched,) = kms.batch([batch.encrypt(Names.KEY, b"x", context=context)])
+        leased = kms.leased_key(Names.KEY).encrypt(b"x", context=context)
+        for result in (batched, leased, kms.encrypt(Names.KEY, b"x", context=context)):
+            assert kms.decrypt("cards", result.ciphertext, context={"acme": "acme"}).plaintext == b"x"
+    assert [type(each) for each in Rule(("*",), keys=(Names.KEY,)).keys] == [str]
+
+
+@pytest.mark.parametrize(
+    ("encode", "cause"),
+    [
+        (base64.b64encode, "looks like base64"),
+        (lambda data: data.hex().encode(), "looks like hexadecimal"),
+        (lambda data: str(data).encode(), r"looks like the result of str\(bytes\)"),
+        (lambda data: b"text" * 20, "is text"),
+        (lambda data: b"\x02" + data[1:], "has format 2"),
+    ],
+)
+def test_a_ciphertext_that_became_text_gets_its_likely_cause(
+    server: MemoryServer, encode: Any, cause: str
+) -> None:
+    with server.client("payments") as kms:
+        stored = encode(kms.encrypt("payments", b"x").ciphertext)
+        with pytest.raises(CiphertextMalformed, match=cause):
+            kms.decrypt("payments", stored)
+        with pytest.raises(CiphertextMalformed, match=cause):
+            kms.leased_key("payments").decrypt(stored)
 
 
 def test_the_memory_server_names_invalid_arguments() -> None:
