@@ -7,8 +7,10 @@ folder that is removed at the end. Its state exists only in memory.
 import asyncio
 import random
 import socket
+import sys
 import tempfile
 import threading
+import time
 from collections.abc import Collection, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
@@ -20,6 +22,7 @@ from typing import Any, Self, TypeVar
 import msgspec
 from cryptography.x509.verification import PolicyBuilder
 
+from qkms.pki.authority import CLOCK_SLACK
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_client.aio.client import AsyncClient
 from qkms_client.profile import Profile
@@ -65,6 +68,7 @@ class MemoryServer:
     ) -> None:
         if frozen_time.is_clock_false():
             raise RuntimeError(f"MemoryServer cannot start: {frozen_time.PROBLEM}")
+        _refuse_time_travel(timeout_s)
         self._rules = tuple(_as_configured(rule) for rule in rules if isinstance(rule, settings.Rule))
         self._policy = [rule for rule in rules if isinstance(rule, Rule)]
         self._timeout_s = timeout_s
@@ -80,6 +84,7 @@ class MemoryServer:
         """host:port of the gRPC listener."""
         return self._config.rpc.listen
 
+    @checked
     def profile(self, name: str) -> Profile:
         """A profile for the service `name`, whose principal is `spiffe://qkms.dev/service/{name}`."""
         material = self._authority.issue(Identity("service", name))
@@ -189,3 +194,18 @@ def _free_port() -> int:
             probe.bind(("127.0.0.1", port))
             return port
     raise OSError(f"no port from {PORTS.start} to {PORTS.stop - 1} is free")
+
+
+def _refuse_time_travel(timeout_s: float) -> None:
+    """Raises RuntimeError if time-machine has set a time at which every call would wait for its timeout, and fail.
+
+    gRPC judges deadlines and certificates by the real clock.
+    """
+    hatch = getattr(sys.modules.get("time_machine"), "escape_hatch", None)
+    if hatch and hatch.is_travelling():
+        ahead_s = time.time() - hatch.time.time()
+        if not -timeout_s < ahead_s < CLOCK_SLACK.total_seconds():
+            raise RuntimeError(
+                "MemoryServer cannot start: time-machine has replaced the clock that gRPC needs for deadlines and "
+                "certificates; start the server first, and travel only into the future (docs/develop/testing.md)"
+            )

@@ -47,6 +47,22 @@ with MemoryServer(timeout_s=600) as server, server.client("shop") as kms:
         asyncio.run(encrypt(server))
 """
 
+TRAVELLING = """
+import datetime, pytest, time_machine
+from qkms_client.testing import MemoryServer
+
+for days in (-1, 1):
+    with time_machine.travel(datetime.timedelta(days)), pytest.raises(RuntimeError, match="time-machine"):
+        MemoryServer()
+with MemoryServer(timeout_s=600) as server, server.client("shop") as kms:
+    for tick in (True, False):
+        with time_machine.travel(datetime.timedelta(days=89), tick=tick):
+            kms.create_key(f"cards-{tick}")
+            ciphertext = kms.encrypt(f"cards-{tick}", b"x").ciphertext
+        assert kms.decrypt(f"cards-{tick}", ciphertext).plaintext == b"x"
+        kms.rotate_key(f"cards-{tick}")
+"""
+
 WINDOWS = """
 import os, sys
 del os.fork, os.register_at_fork
@@ -137,6 +153,10 @@ async def test_a_traced_watch_outlives_its_node(cluster, traced, kind):
 
 def test_under_freezegun_calls_work_or_name_the_cause():
     run("-c", FROZEN)
+
+
+def test_under_time_machine_a_server_works_in_the_future_or_names_the_cause():
+    run("-c", TRAVELLING)
 
 
 def test_on_windows_the_import_names_the_supported_system():
