@@ -9,6 +9,7 @@ To rotate without a gap, add the new pair, enter it in AWS, and remove the old o
 withdraws all credentials.
 """
 
+import re
 from pathlib import Path
 from typing import Annotated
 
@@ -21,6 +22,12 @@ from qkms.fs.text import to_utf8
 from qkms_node.errors import QkmsError
 
 log = structlog.get_logger(__name__)
+
+_RULES = {
+    "access_key_id": "20 to 30 characters of A-Z and 2-7",
+    "secret_access_key": "43 to 64 characters of base64",
+    "principal": "a text of 1 to 256 characters",
+}
 
 
 class Credential(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -37,6 +44,23 @@ class Credential(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     credentials: Annotated[tuple[Credential, ...], msgspec.Meta(max_length=100)] = ()
+
+
+def _describe_mistake(message: str) -> str:
+    """Takes only the place from a decoder's message, because the rest could quote a secret."""
+    if place := re.search(r"\(at (line \d+, column \d+|end of document)\)$", message):
+        return f"is not valid TOML at {place[1]}"
+    entry = re.search(r"\$\.credentials\[(\d+)\](?:\.(\w+))?`$", message)
+    where = f"[[credentials]] number {int(entry[1]) + 1}" if entry else "the file"
+    if entry and entry[2] in _RULES:
+        return f"{entry[2]} in {where} must be {_RULES[entry[2]]}"
+    if missing := re.match(r"Object missing required field `(\w+)`", message):
+        return f"{where} lacks {missing[1]}"
+    if message.startswith("Object contains unknown field"):
+        name = re.match(r"[^`]*`([A-Za-z_-]{1,30})`", message)  # shorter than a secret
+        known = ", ".join(_RULES) if entry else "[[credentials]]"
+        return f"{where} has {f'the unknown field {name[1]}' if name else 'an unknown field'}; it takes {known}"
+    return "must be text with up to 100 sections [[credentials]], in double brackets"
 
 
 class Credentials:
@@ -78,10 +102,8 @@ class Credentials:
         try:
             exposed = describe_exposure(self._path)
             read = msgspec.toml.decode(to_utf8(self._path.read_bytes()), type=_File)
-        except (ValueError, RecursionError):  # the text of a decoding error could quote a secret
-            raise QkmsError(
-                "CONFIG_INVALID", f"{self._path} is not a list of [[credentials]] with valid ids and secrets"
-            ) from None
+        except (ValueError, RecursionError) as error:
+            raise QkmsError("CONFIG_INVALID", f"{self._path}: {_describe_mistake(str(error))}") from None
         except OSError as error:
             raise QkmsError("CONFIG_INVALID", f"{self._path} cannot be read: {error.strerror}") from error
         if exposed and read.credentials:

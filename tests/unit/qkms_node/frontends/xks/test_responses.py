@@ -17,6 +17,7 @@ from qkms_client import AsyncClient
 from qkms_dev.cluster.ports import free_ports
 from qkms_node.config.sections import Rule
 from qkms_node.config.tls import IntegrationsSection, XksSection
+from qkms_node.errors import QkmsError
 from qkms_node.frontends.xks.credentials import Credentials
 
 pytestmark = pytest.mark.node
@@ -110,6 +111,26 @@ def test_only_a_damaged_file_keeps_the_previous_credentials(file, content, kept)
     with capture_logs() as logged:
         assert [credentials.find(KEY[0]) is not None for _ in range(2)] == [kept] * 2
     assert [line["event"] for line in logged] == [f"integration.credentials_{'unusable' if kept else 'withdrawn'}"]
+
+
+@pytest.mark.parametrize(
+    ("second", "problem"),
+    [
+        (FILE.replace(KEY[0], KEY[0].lower()), "access_key_id in [[credentials]] number 2 must be 20 to 30"),
+        (FILE.replace(KEY[1], KEY[1] + "!"), "secret_access_key in [[credentials]] number 2 must be 43 to 64"),
+        (FILE.replace("principal", "# principal"), "[[credentials]] number 2 lacks principal"),
+        (FILE.replace("principal", "principle"), "number 2 has the unknown field principle; it takes"),
+        (FILE + f'\n"{KEY[1]}" = 1', "number 2 has an unknown field"),
+        (FILE.replace("[[credentials]]", "[[credential]]"), "the file has the unknown field credential"),
+        (f"{KEY[1]}\n", f"is not valid TOML at line {FILE.count(chr(10)) + 2}, column"),
+    ],
+)
+def test_a_mistake_in_the_credentials_is_located_without_quoting_a_secret(file, second, problem):
+    file.write_text(f"{FILE}\n{second}")
+    with pytest.raises(QkmsError) as caught:
+        Credentials(file)
+    assert problem in str(caught.value)
+    assert KEY[1] not in str(caught.value)
 
 
 def test_withdrawal_survives_a_transient_read_error(file):
