@@ -1,6 +1,7 @@
 """Prints a host's state as JSON for the playbooks, or says why it cannot take its node. It changes nothing."""
 
 import json
+import platform
 import socket
 import sys
 import tomllib
@@ -42,6 +43,9 @@ if not is_new:
     is_same = not offered_certificate or offered_certificate in (secrets / "node.pem").read_text()
     _require(is_same, f"This host's {node} is not from your folder. Correct the inventory, or move that folder.")
 elif config:
+    libc, release = platform.libc_ver()
+    is_too_old = libc == "glibc" and [int(part) for part in release.split(".")[:2]] < [2, 34]
+    _require(not is_too_old, f"This host has glibc {release}, but a node needs 2.34, as in RHEL 9 or Debian 12.")
     local = [name for name, address in addresses.items() if _is_local(address)]  # none, behind NAT
     fits = config["node"]["id"] == node and _is_local(config["raft"]["listen"]) and (node in local or not local)
     _require(fits, f"This host lacks the address in the folder {node}. Correct its ansible_host.")

@@ -1,5 +1,6 @@
 """The playbooks refuse what is unsafe before their first change. `make test-playbooks` runs them to the end."""
 
+import shlex
 import shutil
 import subprocess
 
@@ -50,6 +51,16 @@ def test_a_wrong_inventory_an_unreachable_host_and_a_damaged_release_are_refused
 
     shell.run("echo >> dist/requirements.txt")
     assert "requirements.txt: FAILED" in ansible.refuse("upgrade")
+
+
+def test_a_host_with_an_old_glibc_is_refused(site):
+    _, hosts, ansible = site
+    code = "import platform, sys; platform.libc_ver = lambda: ('glibc', '2.28'); exec(sys.argv[1])"
+    script = shlex.quote(f'#!/bin/sh\nexec python3 -Ic "{code}" "$2"')
+    for number in (1, 2, 3):
+        hosts.type(number, f"echo {script} > /etc/old-python; chmod +x /etc/old-python")
+    messages = ansible.refuse("install", "-e", "qkms_python=/etc/old-python")
+    assert "has glibc 2.28, but a node needs 2.34" in messages
 
 
 def test_no_second_cluster_is_founded(site):
