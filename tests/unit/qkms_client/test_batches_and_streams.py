@@ -216,6 +216,15 @@ async def test_a_cancelled_call_does_not_disturb_others_on_the_stream(
     assert {type(end) for end in ends[:-1]} <= {DeadlineExceeded, RevisionNotReached}
 
 
+async def test_a_cancelled_call_stays_cancelled_if_the_client_is_closed_next(client: AsyncClient) -> None:
+    waiting = asyncio.create_task(client.encrypt("payments", b"x", consistency=at_least(10_000_000)))
+    await client.encrypt("payments", b"x")
+    waiting.cancel()
+    await client._close_channels()
+    await asyncio.wait([waiting])
+    assert waiting.cancelled()
+
+
 async def test_closing_the_client_ends_calls_on_streams(client: AsyncClient) -> None:
     waiting = [
         asyncio.create_task(client.encrypt("payments", b"x", consistency=at_least(10_000_000)))
