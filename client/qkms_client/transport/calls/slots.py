@@ -4,13 +4,13 @@ A node takes the calls of one method in order. Once its queue is longer than an 
 expires just as it is taken, and is sent again, so that almost none succeeds. A call therefore needs a slot in the
 window of its kind, and keeps that slot through its retries. The call with the earliest deadline is next.
 
-A fixed window would hold back a cluster that is slow but not busy. So the window grows while that hardly slows the
-calls. If a distant cluster takes 0.4 seconds for any number of calls, the window doubles with each round trip. If
-a cluster serves 300 calls a second, it settles at 150 calls, which take half a second.
+The window follows a target time. If a distant cluster takes 0.4 seconds for any number of calls, the window
+doubles with each round trip. If a cluster serves 100 changes a second, it settles at 200, which take two seconds.
 
-If each call takes 4 of its 15 seconds, there are too few round trips for that. So an attempt that is this slow
-before a burst has had any response lets the waiting calls go at once. A busy cluster does not look like that,
-because it keeps responding. One that hangs does, and the changes that it gets have an unknown outcome.
+A slow disk also makes calls slow, but sending fewer of them would not help. What tells the two apart are the
+unqueued calls: those that began beside so few others that they cannot have waited for them. If the 20th of 20
+concurrent calls was quick a moment ago, and the 20th now takes seconds, then the cluster itself is slow, and the
+window stays open. A cluster that hangs looks the same, and the changes that it gets have an unknown outcome.
 
 Pure, and not thread-safe. The blocking client has no windows, because its threads limit its calls.
 """
@@ -28,13 +28,17 @@ from qkms_client.transport.calls.latency import DECAY
 from qkms_client.transport.failures.retry import Verdict, verdict
 from qkms_client.transport.failures.status import NotSent
 
-MIN_SLOTS = 64
-TARGET_S = 0.5
-"""A window grows until its calls take this long, or twice as long as the quickest of them."""
-SLOW_ATTEMPT_SHARE = 1 / 15
-"""An attempt is slow if it takes this share of its call's time."""
+FIRST_SLOTS = 64
+MIN_SLOTS = 8
+"""The calls of four clients then take 1.3 seconds at a cluster that serves only 25 a second."""
+TARGET_S = 2.0
+"""A window grows until its calls take this long, or twice as long as the unqueued ones."""
+MAX_SPREAD = 4
+"""A slow cluster has recovered once any call is this many times quicker than the unqueued ones."""
+SLOW_SHARE = 1 / 15
+"""The cluster is slow if an unqueued call takes this share of its time. A quick call takes a third of that."""
 MAX_SLOW_BURST = 1_500
-"""A slow attempt lets no larger burst go at once. By default, a node runs no more calls of one principal."""
+"""A slow cluster gets no larger burst at once. By default, a node runs no more calls of one principal."""
 RESERVE_SHARE = 0.1
 """A call stops waiting when only this share of its time is left."""
 RETRY_AFTER_S = 1.0
@@ -45,6 +49,8 @@ class Slot:
     """One call's place in a window, or in its queue."""
 
     window: "Window"
+    place: float
+    """The number of calls that were running when this one began; infinite if it had to wait."""
     wake: Callable[[], object] = lambda: None
     is_granted: bool = False
     is_released: bool = False
@@ -59,26 +65,21 @@ class Window:
 
     def __init__(self) -> None:
         self.is_slow = False
-        """Whether the burst began with a slow attempt, and has had no quick response since."""
-        self.started_at: float | None = None
-        """When the client had started the burst. Until then, its busy event loop made every attempt look slow."""
-        self._size = float(MIN_SLOTS)
+        self._size = float(FIRST_SLOTS)
         self._running = 0
         self._waiting: list[tuple[float, int, Slot]] = []
         self._numbers = count()
-        self._quickest_s = inf
+        self._last_quick_place = 1.0
+        self._unqueued_s = 0.0
         self._longest_s = 0.0
         self._failure: QkmsError | None = None
 
     def request(self, deadline: float) -> Slot:
         """Returns a slot, which is granted now or later. The caller must release it in either case."""
-        if self._running < MIN_SLOTS and not self._waiting:  # the cluster may have changed since the last burst
-            self.is_slow = False
-            self.started_at = None
-            self._size = MIN_SLOTS
-            self._quickest_s = inf
+        slot = Slot(self, self._running if self._running < self._size and not self._waiting else inf)
+        if slot.place <= self._last_quick_place:  # the cluster may have changed since the last burst
+            self._size = max(FIRST_SLOTS, self._last_quick_place + 1)
             self._longest_s = 0.0
-        slot = Slot(self)
         heappush(self._waiting, (deadline, next(self._numbers), slot))
         self._grant()
         return slot
@@ -90,25 +91,32 @@ class Window:
         slot.is_released = True
         self._grant()
 
-    def record(self, now: float, seconds: float, allowed: float, error: QkmsError | None) -> None:
+    def record(self, slot: Slot, seconds: float, allowed: float, error: QkmsError | None) -> None:
         """Adapts the window to an attempt that took `seconds` of its call's `allowed`, and to how it ended."""
-        waited_s = 0.0 if self.started_at is None else min(seconds, now - self.started_at)
-        is_slow = waited_s >= allowed * SLOW_ATTEMPT_SHARE
-        if is_slow and self._quickest_s == inf and (error is None or verdict(error) is not Verdict.NOT_APPLIED):
-            self._admit_burst()
+        slow_s = allowed * SLOW_SHARE
+        is_outage = error is not None and verdict(error) is Verdict.NOT_APPLIED
+        is_sample = slot.place <= self._last_quick_place and not is_outage
+        if is_sample:
+            self._unqueued_s = max(self._unqueued_s, seconds)
         if error is None or verdict(error) is Verdict.REFUSED:
-            self.is_slow = self.is_slow and is_slow
             self._failure = None
-            self._quickest_s = min(self._quickest_s, seconds)
+            if seconds < slow_s / 3 and slot.place < inf:
+                self._last_quick_place = max(self._last_quick_place, slot.place)
+            self._unqueued_s = min(self._unqueued_s, MAX_SPREAD * seconds)
             self._longest_s = max(seconds, DECAY * self._longest_s)
-            target_s = max(TARGET_S, 2 * self._quickest_s)
+            target_s = max(TARGET_S, 2 * self._unqueued_s)
             # The responses of one round trip together scale the window to the target, but at most double it.
             change = target_s / max(seconds, target_s / 2) - 1
         else:
             self._failure = copy(error)  # without its traceback, which would keep the request in memory
-            change = -1
+            change = -1 if is_outage or seconds > TARGET_S else 0  # a hasty failover proves no queue
+        self.is_slow = self._unqueued_s >= slow_s
         if change < 0 or self._waiting:
-            self._size = max(MIN_SLOTS, self._size + change)
+            self._size = max(FIRST_SLOTS if self.is_slow else MIN_SLOTS, self._size + change)
+        calls = self._running + len(self._waiting)
+        if is_sample and self.is_slow and calls <= MAX_SLOW_BURST:
+            self._size = max(self._size, calls)
+            self._grant()
 
     def has_time(self, left: float, allowed: float) -> bool:
         """Whether a call that has waited should still be sent, with `left` of its `allowed` seconds."""
@@ -129,13 +137,6 @@ class Window:
         )
         error.advice = "start fewer calls at once, or give them a longer timeout"
         return error
-
-    def _admit_burst(self) -> None:
-        self.is_slow = True
-        calls = self._running + len(self._waiting)
-        if calls <= MAX_SLOW_BURST:
-            self._size = max(self._size, calls)
-            self._grant()
 
     def _grant(self) -> None:
         while self._waiting and self._running < self._size:
