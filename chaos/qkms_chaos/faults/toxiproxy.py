@@ -25,13 +25,14 @@ DOWNSTREAM = "downstream"
 
 
 class ToxiproxyNetwork(Loopback):
-    """See FaultyNetwork."""
+    """See FaultyNetwork. `server`: a running one that several networks share; by default it starts its own."""
 
     kind = "toxiproxy"
     refuses = ()
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: Layout, server: ToxiproxyServer | None = None) -> None:
         super().__init__(layout)
+        self._server = server
         self._layout = layout
         self._pairs = pairs_of(layout)
         self._ports = dict(zip(self._pairs, free_ports(len(self._pairs)), strict=True))
@@ -61,13 +62,12 @@ class ToxiproxyNetwork(Loopback):
         return f"{HOST}:{self._ports[caller, target]}"
 
     def __enter__(self) -> "ToxiproxyNetwork":
-        server = self._ending.enter_context(ToxiproxyServer(self._layout.log("toxiproxy")))
+        server = self._server or self._ending.enter_context(ToxiproxyServer(self._layout.log("toxiproxy")))
         direct = Loopback(self._layout)
         for caller, target in self._pairs:
             listener = self._listener(direct, caller, target)
-            self._proxies[caller, target] = server.create(
-                f"{caller}-to-{target}", self._before(caller, target), listener
-            )
+            name = f"{caller}-to-{target}-{self._ports[caller, target]}"
+            self._proxies[caller, target] = server.create(name, self._before(caller, target), listener)
         return self
 
     def __exit__(

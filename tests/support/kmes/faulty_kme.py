@@ -34,7 +34,9 @@ DEVIATIONS = (
     "hang_up",
     "terse",
     "only_master",
+    "slow_keys",
 )
+SLOW_KEY_S = 1.3
 
 
 @dataclass(frozen=True)
@@ -103,6 +105,8 @@ class FaultyKme:
                 if request.transport is not None:
                     request.transport.abort()
         status, body = await self._ask_upstream(request)
+        if self._deviation == "slow_keys" and ("keys" in body or "keyId" in body):
+            await asyncio.sleep(SLOW_KEY_S)
         if self._deviation == "terse" and "stored_key_count" in body:
             body = TERSE
         if status == 200 and isinstance(body.get("keys"), list):
