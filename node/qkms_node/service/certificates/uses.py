@@ -15,6 +15,8 @@ from qkms_node.ledger.state import State
 
 GATHER_S = 300
 PAUSE_MS = 2 * DAY_MS
+CHECKED_AT_ONCE = 500
+"""Each `select` checks this many of the gathered calls, because the node serves nothing meanwhile."""
 
 
 class Uses:
@@ -24,6 +26,8 @@ class Uses:
         self.due: dict[str, int] = {}
         self._new: dict[str, float] = {}
         self._gathered: dict[str, int] = {}
+        self._unchecked: list[tuple[str, int]] = []
+        self._checked: dict[str, int] = {}
         self._since_s = time.time()
 
     def note(self, fingerprint: str) -> None:
@@ -45,20 +49,28 @@ class Uses:
                 self.due[fingerprint] = used_ms
             self._gathered[fingerprint] = used_ms
         self._new.clear()
-        if abs(time.time() - self._since_s) < GATHER_S:
-            return
-        find_last = cache(partial(_find_last_recorded, state))
-        for fingerprint, used_ms in self._gathered.items():
-            record = table.get(fingerprint)
-            age_ms = 0 if record is None else used_ms - (record.used_ms or 0)
-            if (
-                record
-                and age_ms > 0
-                and (age_ms >= DAY_MS or _compete(state, record, find_last(record.id.principal)))
-            ):
-                self.due[fingerprint] = used_ms
-        self._gathered.clear()
-        self._since_s = time.time()
+        if not self._unchecked and abs(time.time() - self._since_s) >= GATHER_S:
+            self._unchecked = list(self._gathered.items())
+            self._gathered.clear()
+            self._since_s = time.time()
+        self._checked |= _select_news(state, self._unchecked[:CHECKED_AT_ONCE])
+        del self._unchecked[:CHECKED_AT_ONCE]
+        if not self._unchecked:
+            self.due = self._checked | self.due
+            self._checked = {}
+
+
+def _select_news(state: State, calls: list[tuple[str, int]]) -> dict[str, int]:
+    """Returns the calls that are a day later than the recorded use, or that could change a warning."""
+    find_last = cache(partial(_find_last_recorded, state))
+    news = {}
+    for fingerprint, used_ms in calls:
+        record = state.certificates.get(fingerprint)
+        if record is None or (gain_ms := used_ms - (record.used_ms or 0)) <= 0:
+            continue
+        if gain_ms >= DAY_MS or _compete(state, record, find_last(record.id.principal)):
+            news[fingerprint] = used_ms
+    return news
 
 
 def _find_last_recorded(state: State, principal: str) -> CertificateRecord:

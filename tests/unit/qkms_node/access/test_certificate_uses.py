@@ -10,6 +10,7 @@ from qkms_node.access.expiring_clients import ExpiringClients
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.records import Selector
 from qkms_node.ledger.members.cluster_version import RELEASE_0_10, SUPPORTED
+from qkms_node.service.certificates import uses
 
 
 @pytest.fixture
@@ -162,7 +163,8 @@ def test_a_use_at_a_wrong_time_does_not_keep_the_warning(lives):
 
 
 @pytest.mark.parametrize(("days", "principals"), [(90, 50), (90, 1), (7, 1)])
-def test_constant_use_is_recorded_daily_and_in_common_entries(lives, days, principals):
+def test_constant_use_is_recorded_daily_and_in_common_entries(lives, monkeypatch, days, principals):
+    monkeypatch.setattr(uses, "CHECKED_AT_ONCE", 20)
     own = [lives.issue(f"{DATABASE}-{number % principals}", days) for number in range(50)]
     for step in range(3 * 24 * 30):
         lives.on(step / 24 / 30)
