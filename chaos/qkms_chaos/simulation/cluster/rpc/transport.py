@@ -31,6 +31,7 @@ from qkms_chaos.simulation.cluster.runtime.runtime import Runtime, describe_exce
 from qkms_chaos.simulation.network import Network
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.transport.failures.status import NotSent
+from qkms_client.transport.identity.credentials import BaseCredentials
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Eviction
 from qkms_node.service.cluster import old_quorum
@@ -96,6 +97,8 @@ class Transport:
         runtime.patch(grpc.aio, "server", self._create_server)
         runtime.patch(grpc.aio, "secure_channel", lambda address, pem, **_: Channel(self, address, pem))
         runtime.patch(grpc, "ssl_channel_credentials", lambda _roots, _key, certificate: certificate)
+        # A simulated probe sees no certificate of a node, and a client opens no channel without one.
+        runtime.patch(BaseCredentials, "current", lambda credentials, _: credentials._read_pem()[1])
         runtime.patch(AsyncRunner, "_probe", lambda _, address, timeout_s, _node: self._probe(address, timeout_s))
         runtime.substitute(ReloadingCredentials, lambda *_, **__: SimpleNamespace(credentials=lambda: None))
         runtime.patch(Eviction, "run", lambda _: asyncio.Event().wait())
