@@ -13,8 +13,9 @@ key. Until then both ends keep the previous key or, if only the first end has th
 stays up.
 
 Ordering: an end installs a key only after the session is confirmed, and closes the session only after that. An
-agent that is asked to stop continues until the other end cannot have a key that this end lacks. Does not cover the
-tunnel itself (see `target`), nor who may talk to whom: the cluster's policy decides that.
+agent that is asked to stop continues until the other end cannot have a key that this end lacks. That takes at most
+six times `--attempt`: with the default, the 90 seconds that systemd allows. Does not cover the tunnel itself
+(see `target`), nor who may talk to whom: the cluster's policy decides that.
 """
 
 import time

@@ -164,6 +164,53 @@ def test_a_real_ike_sa_is_authenticated_under_keys_of_the_cluster(
     assert "IKE_SA tunnel" in other.log.read_text()
 
 
+@pytest.mark.soak(reason="the other tests cover the agent; this one checks the order of the steps in the guide")
+def test_a_running_connection_gets_a_ppk_and_loses_it_again(
+    healthy: World, ends: Sequence[End], tmp_path: Path
+) -> None:
+    one, other = ends
+
+    def load(*without: str) -> None:
+        for end, peer in (ends, ends[::-1]):
+            settings = connection(end.host, peer.host, "existing")["existing"]
+            with end.ask() as session:
+                session.load_conn({"existing": {name: settings[name] for name in settings if name not in without}})
+
+    def reconnect() -> dict[str, Any]:
+        with one.ask() as session:
+            list(session.terminate({"ike": "existing"}))
+        return wait_for("a new SA", lambda: established(one, "existing"), WAITS_S)
+
+    def require_ppk() -> None:
+        if not any(sa.get("ppk") for sa in one.associations("existing")):
+            raise NotYet("no SA has a PPK")
+
+    def forget_ppk() -> None:
+        for end in ends:
+            with end.ask() as session:
+                session.unload_shared({"id": f"qkms-{PPK_ID}"})
+
+    logs = tmp_path / "one", tmp_path / "other"
+    forget_ppk()
+    load("ppk_id", "ppk_required")
+    assert not initiate(one, "existing")
+    load("ppk_required")
+    reconnect()
+    with (
+        agent(healthy, one, ("ledger", "payments"), logs[0], "existing"),
+        agent(healthy, other, ("payments", "ledger"), logs[1], "existing"),
+    ):
+        wait_for("a PPK at both ends", lambda: has_installed(logs), WAITS_S)
+        wait_for("an SA under the PPK", require_ppk, WAITS_S)
+        load()
+        assert reconnect()["ppk"] == b"yes"
+    load("ppk_id", "ppk_required")
+    forget_ppk()
+    assert "ppk" not in reconnect()
+    with one.ask() as session:
+        list(session.terminate({"ike": "existing"}))
+
+
 def test_the_initiator_reauthenticates_where_the_responder_cannot(
     healthy: World, ends: Sequence[End], tmp_path: Path
 ) -> None:

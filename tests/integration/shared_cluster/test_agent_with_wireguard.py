@@ -144,6 +144,37 @@ def test_a_real_tunnel_runs_under_keys_of_the_cluster(
     assert not any(key in logged for key in (first, second, third))
 
 
+@pytest.mark.soak(reason="the other tests cover the agent; this one checks the order of the steps in the guide")
+def test_a_tunnel_goes_from_its_own_key_to_the_agents_and_back(
+    healthy: World, tunnel: Sequence[End], tmp_path: Path
+) -> None:
+    one, other = tunnel
+    own = base64.b64encode(secrets.token_bytes(32))
+
+    def set_own_key(end: End, peer: End) -> None:
+        end.host.run("wg", "set", end.interface, "peer", peer.public_key, "preshared-key", "/dev/stdin", data=own)
+
+    def restart(end: End, peer: End) -> None:
+        """Loads the peer as from a file, and so forgets the session."""
+        end.host.run("wg", "set", end.interface, "peer", peer.public_key, "remove")
+        where = ("endpoint", f"{peer.host.address}:51820", "allowed-ips", f"{peer.inside}/32")
+        end.host.run("wg", "set", end.interface, "peer", peer.public_key, *where)
+        set_own_key(end, peer)
+
+    set_own_key(one, other)
+    set_own_key(other, one)
+    with (
+        agent(healthy, one, other, ("ledger", "payments"), tmp_path / "one"),
+        agent(healthy, other, one, ("payments", "ledger"), tmp_path / "other"),
+    ):
+        agreed(tunnel, but=frozenset({own.decode()}))
+    restart(one, other)
+    with pytest.raises(NotYet):
+        pinged(one, other)
+    set_own_key(other, one)
+    wait_for("an answer under the tunnel's own key", lambda: pinged(one, other), WAITS_S)
+
+
 def test_a_key_that_a_reload_removed_is_put_back(healthy: World, tunnel: Sequence[End], tmp_path: Path) -> None:
     one, other = tunnel
     logs = tmp_path / "one", tmp_path / "other"

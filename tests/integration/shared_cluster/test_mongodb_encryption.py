@@ -1,5 +1,6 @@
 """MongoDB's client-side field level encryption, with pymongo and libmongocrypt, keeps its master keys in KMIP."""
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -40,8 +41,8 @@ def encryption_at(mongo, faces, healthy, tmp_path):
     both.write_text(Path(kmip["certificate"]).read_text() + Path(kmip["private_key"]).read_text())
     tls = {"kmip": {"tlsCAFile": kmip["ca"], "tlsCertificateKeyFile": str(both)}}
 
-    def make(node):
-        providers = {"kmip": {"endpoint": kmip["addresses"][node]}}
+    def make(node, **others):
+        providers = {"kmip": {"endpoint": kmip["addresses"][node]}} | others
         return ClientEncryption(providers, f"{tmp_path.name}.keys", mongo, CodecOptions(), kms_tls_options=tls)
 
     return make
@@ -66,3 +67,21 @@ def test_a_field_needs_its_master_key(encryption_at, healthy, delegated, algorit
     healthy.observer.wait_agreement()
     with encryption_at(1) as third, pytest.raises(EncryptionError, match="KEY_DISABLED"):
         third.decrypt(field)
+
+
+def test_data_keys_move_in_and_away(encryption_at, mongo, healthy, tmp_path):
+    local = {"local": {"key": os.urandom(96)}}
+    keys = mongo[tmp_path.name].keys
+    with encryption_at(0, **local) as client:
+        field = client.encrypt("123-45-6789", RANDOM, key_id=client.create_data_key("local"))
+        client.rewrap_many_data_key({}, "kmip", {})
+    (master_key,) = keys.distinct("masterKey")
+    with encryption_at(1) as client:
+        assert client.decrypt(field) == "123-45-6789"
+
+    with encryption_at(2, **local) as client:
+        client.rewrap_many_data_key({}, "local")
+    assert keys.distinct("masterKey") == [{"provider": "local"}]
+    healthy.operator.disable_key(master_key["keyId"])
+    with ClientEncryption(local, keys.full_name, mongo, CodecOptions()) as client:
+        assert client.decrypt(field) == "123-45-6789"

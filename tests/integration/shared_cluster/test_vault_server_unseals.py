@@ -97,6 +97,87 @@ async def test_a_vault_server_starts_although_it_first_reaches_a_sealed_node(fac
         healthy.operator.unseal(sealed)
 
 
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.soak)])
+def test_vault_servers_move_their_seal_in_to_another_key_and_away(faces, healthy, new_key_id, tmp_path, count):
+    keys = [healthy.payments.create_key(new_key_id()).name.removeprefix("keys/") for _ in range(2)]
+    first, second = (read_seal(faces, key, faces["vault"]["address"]) for key in keys)
+    servers = []
+    for number in range(count):
+        (tmp_path / str(number)).mkdir()
+        servers.append(Vault(tmp_path / str(number), ""))
+
+    def disable(seal):
+        return seal.replace("{", '{\n  disabled = "true"\n  name = "former"', 1)
+
+    def call(server, method, path, body=None):
+        headers = {"X-Vault-Token": token}
+        options = {"headers": headers, "json": body, "trust_env": False, "timeout": patient(30)}
+        response = httpx.request(method, f"{server.address}/v1/{path}", **options)
+        if not response.is_success:
+            raise NotYet(response.text)
+        return response.json() if response.content else None
+
+    def find_active():
+        for server in servers:
+            if call(server, "GET", "sys/leader")["is_self"]:
+                return server
+        raise NotYet("no server is active")
+
+    def restart(server, seals, *, unseal=None):
+        server.process.terminate()
+        server.configure(seals)
+        server.start({"initialized": True})
+        if unseal is not None:
+            assert server.run("operator", "unseal", *unseal, share)
+        server.wait({"sealed": False})
+
+    def require_migrated():
+        states = [server.run("status") for server in servers]
+        if any(state["migration"] for state in states):
+            raise NotYet("the migration goes on")
+
+    def migrate(during, after, former_key=None):
+        active = wait_for("an active server", find_active, 60)
+        standbys = [server for server in servers if server is not active]
+        for server in standbys or [active]:
+            restart(server, during, unseal=["-migrate"])
+        if standbys:
+            assert all(server.run("status")["migration"] for server in standbys), "only an active server migrates"
+            call(active, "PUT", "sys/step-down")
+        wait_for("the end of the migration", require_migrated, 90)
+        if former_key:
+            healthy.payments.disable_key(former_key)
+        for server in (active, *standbys):
+            restart(server, after, unseal=None if after else [])
+        assert wait_for("the secret", lambda: call(find_active(), "GET", "kv/a"), 60)["data"] == {"b": "c"}
+
+    try:
+        for server in servers:
+            server.start({"initialized": False})
+        made = servers[0].run("operator", "init", "-key-shares=1", "-key-threshold=1")
+        token, (share,) = made["root_token"], made["unseal_keys_b64"]
+        call(servers[0], "PUT", "sys/unseal", {"key": share})
+        wait_for("a mount", lambda: call(servers[0], "POST", "sys/mounts/kv", {"type": "kv"}), 60)
+        call(servers[0], "POST", "kv/a", {"b": "c"})
+        for server in servers[1:]:
+            call(server, "POST", "sys/storage/raft/join", {"leader_api_addr": servers[0].address})
+            call(server, "PUT", "sys/unseal", {"key": share})
+            server.wait({"sealed": False})
+
+        def require_voters():
+            state = call(servers[0], "GET", "sys/storage/raft/configuration")["data"]["config"]["servers"]
+            if sum(each["voter"] for each in state) < count:
+                raise NotYet(str(state))
+
+        wait_for("all servers to vote", require_voters, 90)
+        migrate(first, first)
+        migrate(disable(first) + second, second, keys[0])
+        migrate(disable(second), "", keys[1])
+    finally:
+        for server in servers:
+            server.process.kill()
+
+
 def test_inspect_detects_a_snapshot_taken_without_the_seal(run, faces, healthy, new_key_id, tmp_path):
     key = new_key_id()
     snapshot = tmp_path / "snapshot"
@@ -165,4 +246,10 @@ def test_sops_encrypts_files(run, faces, new_key_id, tmp_path):
     options = ("--hc-vault-transit", f"{faces['vault']['address']}/v1/transit/keys/{key}")
     run(sops, "encrypt", *options, "--in-place", str(secrets))
     assert "dawn" not in secrets.read_text()
+    assert json.loads(run(sops, "decrypt", str(secrets))) == {"password": "attack at dawn"}
+
+    other = new_key_id()
+    moved = ("--add-hc-vault-transit", options[1].replace(key, other), "--rm-hc-vault-transit", options[1])
+    run(sops, "rotate", "-i", *moved, str(secrets))
+    assert key not in secrets.read_text()
     assert json.loads(run(sops, "decrypt", str(secrets))) == {"password": "attack at dawn"}

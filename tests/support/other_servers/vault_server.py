@@ -16,6 +16,7 @@ api_addr = "http://{host}:{port}"
 cluster_addr = "http://{host}:{other}"
 storage "raft" {{
   path = "{folder}"
+  performance_multiplier = 1
 }}
 listener "tcp" {{
   address = "{host}:{port}"
@@ -32,18 +33,23 @@ class Vault:
         port, other = free_ports(2)
         data = folder / "data"
         data.mkdir()
-        (folder / "vault.hcl").write_text(SERVER.format(host=HOST, port=port, other=other, folder=data) + seal)
+        self._file = folder / "vault.hcl"
+        self._settings = SERVER.format(host=HOST, port=port, other=other, folder=data)
+        self.configure(seal)
         self._vault = program("vault")
         self.address = f"http://{HOST}:{port}"
         self._environment = os.environ | QUIET | {"VAULT_ADDR": self.address}
         command = [self._vault, "server", "-config", str(folder / "vault.hcl")]
         self.process = Process("vault", command, folder / "vault.log", QUIET)
 
+    def configure(self, seal):
+        """Takes effect at the next start."""
+        self._file.write_text(self._settings + seal)
+
     def run(self, *words):
         """The answer of a command; None before the server answers."""
-        done = subprocess.run(
-            [self._vault, *words, "-format=json"], capture_output=True, env=self._environment, check=False
-        )
+        environment = self._environment | {"VAULT_FORMAT": "json"}
+        done = subprocess.run([self._vault, *words], capture_output=True, env=environment, check=False)
         return json.loads(done.stdout) if done.stdout.strip() else None
 
     def start(self, wanted):

@@ -1,8 +1,10 @@
 """Runs the code of the adapters' guides, and counts the calls that it makes."""
 
 import re
+import sys
 from pathlib import Path
 from runpy import run_path
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,6 +20,13 @@ def load_guide(name, kms, folder, *replaced):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Client, "from_profile", lambda: kms)
         return run_path(str(folder / "guide.py"))
+
+
+def load_migration(database, model):
+    """Returns `upgrade` of the example migration, for that model of a user."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, "models", SimpleNamespace(User=model))
+        return run_path(str(DOCS.parents[1] / f"examples/migrations/encrypt_on_{database}.py"))["upgrade"]
 
 
 def count_calls(monkeypatch, kms, *methods):

@@ -13,7 +13,7 @@ from sqlalchemy.exc import DataError, IntegrityError
 from basics.unique_keys import create_key
 from qkms_client.sqlalchemy import EncryptedString, Reencryption, blind_index, reencrypt
 from qkms_client.sqlalchemy.triggers import grants_trigger
-from sdk_rigs.adapter_guides import load_guide
+from sdk_rigs.adapter_guides import load_guide, load_migration
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -176,8 +176,7 @@ def guide(kms, tmp_path_factory):
     kms.create_key("users")
     kms.create_key("users-index", algorithm="HMAC_SHA256", allow_older_versions=True)
     model = load_guide("columns.md", kms, tmp_path_factory.mktemp("guide"))["User"]
-    upgrade = load_guide("../reference/columns.md", kms, tmp_path_factory.mktemp("reference"))["upgrade"]
-    upgrade.__globals__.update(User=model, reencrypt=reencrypt)
+    upgrade = load_migration("mysql", model)
 
     def migrate(engine):
         with engine.connect() as connection:

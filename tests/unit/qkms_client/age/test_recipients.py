@@ -2,10 +2,12 @@
 
 import io
 import os
+import re
 import shutil
 import subprocess
 import sys
 from datetime import timedelta
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -164,6 +166,40 @@ def test_plugin_sends_no_stanza_unless_it_wraps_to_all(kms):
 def test_plugin_prints_recipients(arguments, code, printed, monkeypatch, capsys):
     monkeypatch.setattr(sys, "argv", ["age-plugin-qkms", *arguments.split()])
     assert (plugin.main(), capsys.readouterr().out) == (code, printed)
+
+
+@needs_age
+def test_files_move_in_to_another_key_and_away(kms, key, identity, profile, tmp_path):
+    path = f"{Path(sys.executable).parent}:{Path(program('sops')).parent}:{os.defpath}"
+    variables = {"PATH": path, "HOME": tmp_path, "QKMS_PROFILE": profile, "SOPS_DISABLE_VERSION_CHECK": "1"}
+    variables |= {"RECIPIENT": identity[1], "SOPS_AGE_KEY_FILE": identity[0]}
+
+    def run(script):
+        return subprocess.check_output(["bash", "-c", script], cwd=tmp_path, env=QUIET | variables, text=True)
+
+    (away,) = read_blocks("develop/files.md", "Change the key, or migrate away")
+    decrypt, encrypt = "qkms decrypt-file -", 'age -r "$RECIPIENT" -o new.age'
+    other = create_key(kms)
+    run('echo plain | age -r "$RECIPIENT" -o dump.sql.age')
+    run(
+        away.replace(decrypt, f"age -d -i {identity[0]}").replace(
+            encrypt, f"qkms encrypt-file {key} - --out new.age"
+        )
+    )
+    run(away.replace(encrypt, f"qkms encrypt-file {other} - --out new.age"))
+    assert re.findall(r"keys/\S+", run("qkms inspect-file .")) == [f"keys/{other}"]
+    kms.disable_key(other)
+    with pytest.raises(subprocess.CalledProcessError):
+        run(away)
+    kms.enable_key(other)
+    run(away)
+    assert run(f"age -d -i {identity[0]} dump.sql.age") == "plain\n"
+
+    run('echo "password: secret" > secrets.yaml; sops encrypt -i --age "$RECIPIENT" secrets.yaml')
+    with_plugin = 'SOPS_AGE_KEY="$(age-plugin-qkms --identity)"'
+    for old, new in pairwise([identity[1], plugin.recipient(key), plugin.recipient(other), identity[1]]):
+        run(f"{with_plugin} sops rotate -i --add-age {new} --rm-age {old} secrets.yaml && ! grep -rl {old} .")
+    assert run("sops decrypt secrets.yaml") == "password: secret\n"
 
 
 def test_sops_decrypts_with_the_printed_identity(kms, key, profile, tmp_path):
