@@ -131,9 +131,8 @@ def test_vault_servers_move_their_seal_in_to_another_key_and_away(faces, healthy
             assert server.run("operator", "unseal", *unseal, share)
         server.wait({"sealed": False})
 
-    def require_migrated():
-        states = [server.run("status") for server in servers]
-        if any(state["migration"] for state in states):
+    def require_migrated(restarted):
+        if any(server.run("status")["migration"] for server in restarted):
             raise NotYet("the migration goes on")
 
     def migrate(during, after, former_key=None):
@@ -144,7 +143,7 @@ def test_vault_servers_move_their_seal_in_to_another_key_and_away(faces, healthy
         if standbys:
             assert all(server.run("status")["migration"] for server in standbys), "only an active server migrates"
             call(active, "PUT", "sys/step-down")
-        wait_for("the end of the migration", require_migrated, 90)
+        wait_for("the end of the migration", lambda: require_migrated(standbys or [active]), 90)
         if former_key:
             healthy.payments.disable_key(former_key)
         for server in (active, *standbys):
