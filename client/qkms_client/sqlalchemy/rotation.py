@@ -14,7 +14,7 @@ from qkms_client import errors as e
 from qkms_client.sqlalchemy.cells import Cells, explain, is_cell, read_index, read_version
 from qkms_client.sqlalchemy.columns import BINARY, EncryptedString, EncryptedType, Stored
 from qkms_client.sqlalchemy.triggers import check_triggers
-from qkms_client.sqlalchemy.widths import fetch_width
+from qkms_client.sqlalchemy.widths import fetch_width, show_columns
 from qkms_client.types import Key
 from qkms_client.types.arguments import plain_text
 from qkms_client.types.names import key_name
@@ -118,6 +118,7 @@ def reencrypt(
         check_triggers(connection, target.table, allowed_triggers, has_plaintext=from_plaintext)
         with connection.begin():
             width = fetch_width(connection, target, connection.get_execution_options())
+            unchanged = _keep_other_columns(connection, target.table)
         for page, values in _scan(connection, target, cells):
             if former != cells:
                 values |= _read_former(former, page, values)
@@ -130,7 +131,7 @@ def reencrypt(
                     problems[key] = width.describe(len(cell))
                     continue
                 try:
-                    rewritten += _replace(connection, target, key, page[key], cell)
+                    rewritten += _replace(connection, target, key, page[key], cell, unchanged)
                 except IntegrityError:
                     problems[key] = (
                         "violates a constraint: another row may have the same value under a unique index, "
@@ -305,10 +306,26 @@ def _describe(error: e.QkmsError) -> str:
     return f"{error.reason}: {explain(error)}"
 
 
-def _replace(connection: sa.Connection, column: sa.Column[Any], key: RowKey, old: bytes | str, new: bytes) -> int:
+def _keep_other_columns(connection: sa.Connection, table: sa.Table) -> dict[Any, Any]:
+    """Returns the assignments that keep columns such as updated_at as they are."""
+    kept: dict[str, Any] = {each.name: each for each in table.c if each.onupdate is not None}
+    for row in show_columns(connection, table, connection.get_execution_options()):
+        if "on update" in str(row.Extra).lower():  # MySQL's ON UPDATE CURRENT_TIMESTAMP
+            # As an expression, since the model may lack the column.
+            kept.setdefault(row.Field, sa.type_coerce(sa.column(row.Field), sa.types.NullType()))
+    return {each: each for each in kept.values()}
+
+
+def _replace(
+    connection: sa.Connection,
+    column: sa.Column[Any],
+    key: RowKey,
+    old: bytes | str,
+    new: bytes,
+    unchanged: dict[Any, Any],
+) -> int:
     """Returns 1 if the column still held `old`, else 0. Raises ValueError if the database cuts or pads `new`."""
     table = column.table
-    unchanged: dict[Any, Any] = {each: each for each in table.c if each.onupdate is not None}  # such as updated_at
     hidden = _HiddenText(old) if isinstance(old, str) else _HiddenBytes(old)
     held = sa.cast(sa.literal(hidden, _Unconverted()), Stored())  # as bytes, since a collation may ignore case
     row = [each == part for each, part in zip(table.primary_key, key, strict=True)]

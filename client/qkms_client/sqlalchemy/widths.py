@@ -6,7 +6,7 @@ value may be gone by then, so we ask for the column's type first.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -41,16 +41,21 @@ class Width(NamedTuple):
         )
 
 
+def show_columns(connection: sa.Connection, table: Any, options: Mapping[str, Any]) -> Sequence[Any]:
+    """Returns the rows of MySQL's SHOW COLUMNS, and none on other databases."""
+    if connection.dialect.name not in MYSQL:
+        return []
+    schema = (options.get("schema_translate_map") or {}).get(table.schema, table.schema)
+    name = ".".join(connection.dialect.identifier_preparer.quote(part) for part in (schema, table.name) if part)
+    return connection.exec_driver_sql(f"SHOW COLUMNS FROM {name}").all()
+
+
 def fetch_width(
     connection: sa.Connection, column: sa.ColumnClause[Any], options: Mapping[str, Any]
 ) -> Width | None:
     """Returns None on other databases, and for a column that the table lacks, which the statement will report."""
-    if connection.dialect.name not in MYSQL:
-        return None
     table: Any = column.table
-    schema = (options.get("schema_translate_map") or {}).get(table.schema, table.schema)
-    name = ".".join(connection.dialect.identifier_preparer.quote(part) for part in (schema, table.name) if part)
-    for field, declared, *_ in connection.exec_driver_sql(f"SHOW COLUMNS FROM {name}").all():
+    for field, declared, *_ in show_columns(connection, table, options):
         if field.lower() == column.name.lower():
             kind = (declared if isinstance(declared, str) else declared.decode()).split()[0]
             # A text column changes the bytes, and BINARY(n) pads them.

@@ -63,6 +63,18 @@ def test_reencrypt_leaves_a_value_whose_cell_would_not_fit(db, declared, storage
     assert reencrypt(db.engine, users.c.email, from_plaintext=True) == Reencryption(1, 0, {})
 
 
+@pytest.mark.parametrize(("dialect", "is_in_model"), [("mysql", True), ("mariadb", False)])
+def test_reencrypt_keeps_a_timestamp_that_the_database_updates(db, dialect, is_in_model):
+    users = db.define("users", "blob, changed datetime ON UPDATE CURRENT_TIMESTAMP")
+    if is_in_model:
+        users.append_column(sa.Column("changed", sa.DateTime))
+    db.run("INSERT INTO users (email, changed) VALUES ('ada', '2020-01-01')")
+    url = db.engine.url.set(drivername=f"{dialect if db.engine.dialect.is_mariadb else 'mysql'}+pymysql")
+    engine = sa.create_engine(url, poolclass=sa.NullPool)
+    assert reencrypt(engine, users.c.email, from_plaintext=True, allowed_triggers=[]) == Reencryption(1, 0, {})
+    assert db.run("SELECT year(changed) FROM users") == [(2020,)]
+
+
 def test_no_kind_of_write_stores_a_cut_cell(db):
     users = db.define("users", "varbinary(130)", "ENGINE=MyISAM")  # has no rollback
     wide = db.define("wide", "blob")
