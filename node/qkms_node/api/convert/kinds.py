@@ -13,6 +13,7 @@ from qkms_node.service.crypto.encryption import read_version
 _WithContext = (
     pb.EncryptRequest | pb.DecryptRequest | pb.RewrapRequest | pb.GenerateDataKeyRequest | pb.DeriveKeyRequest
 )
+_WithSignature = pb.SignRequest | pb.VerifyRequest
 
 
 def of_encrypt(request: _WithContext) -> Hashable:
@@ -38,7 +39,7 @@ def of_derive(request: pb.DeriveKeyRequest) -> Hashable:
     return of_encrypt(request), request.version, request.length
 
 
-def of_verify_mac(request: pb.MacRequest | pb.VerifyMacRequest) -> Hashable:
+def of_verify_mac(request: pb.MacRequest | pb.VerifyMacRequest | _WithSignature) -> Hashable:
     """Returns the key, the version and the consistency."""
     consistency = request.HasField("consistency") and request.consistency.SerializeToString()
     return request.name, request.version, consistency
@@ -47,3 +48,8 @@ def of_verify_mac(request: pb.MacRequest | pb.VerifyMacRequest) -> Hashable:
 def of_mac(request: pb.MacRequest) -> Hashable:
     """Adds whether the MACs of all versions are wanted."""
     return of_verify_mac(request), request.all_versions
+
+
+def of_signature(request: _WithSignature) -> Hashable:
+    """Adds the parameters, which each response repeats."""
+    return of_verify_mac(request), request.HasField("parameters") and request.parameters.SerializeToString()

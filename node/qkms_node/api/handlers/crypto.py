@@ -12,6 +12,7 @@ from qkms_node.api.operations import Handlers, read, read_each
 from qkms_node.errors import InvalidField
 from qkms_node.keys.schemes.scheme import PKCS1V15, PSS, SignatureOptions
 from qkms_node.ledger.keys.records import VersionRecord
+from qkms_node.service.crypto.admission import peek
 from qkms_node.service.crypto.encryption import MAX_BYTES, Encryption, Message
 from qkms_node.service.crypto.kem import Encapsulation
 from qkms_node.service.crypto.leasing import Leasing, record_uses
@@ -187,40 +188,32 @@ class CryptoHandlers(Handlers):
         template = pb.VerifyMacResponse(header=self._headers.make(effective), version=version.version)
         return _fill_copies(template, "valid", verdicts)
 
-    @read("crypto.sign")
-    def Sign(self, caller: Caller, request: pb.SignRequest) -> pb.SignResponse:
-        message, manner = _message(request)
-        signature, version, effective = self._signing.sign(
-            caller.principal,
-            fields.key_name("name", request.name),
-            request.version,
-            message,
-            manner,
-            _wanted(request),
+    @read_each("crypto.sign", kind=kinds.of_signature)
+    def Sign(self, caller: Caller, requests: Sequence[pb.SignRequest]) -> Iterator[pb.SignResponse]:
+        first = requests[0]
+        _, messages = peek(map(_message, requests))
+        signatures, version, effective = self._signing.sign(
+            caller.principal, fields.key_name("name", first.name), first.version, messages, _wanted(first)
         )
-        return pb.SignResponse(
+        template = pb.SignResponse(
             header=self._headers.make(effective),
-            signature=signature,
             version=version.version,
             grade=_grade(version),
-            parameters=_echo(request),
+            parameters=_echo(first),
         )
+        return _fill_copies(template, "signature", signatures)
 
-    @read("crypto.verify")
-    def Verify(self, caller: Caller, request: pb.VerifyRequest) -> pb.VerifyResponse:
-        message, manner = _message(request)
-        valid, version, effective = self._signing.verify(
-            caller.principal,
-            fields.key_name("name", request.name),
-            request.version,
-            message,
-            fields.ciphertext("signature", request.signature),
-            manner,
-            _wanted(request),
+    @read_each("crypto.verify", kind=kinds.of_signature)
+    def Verify(self, caller: Caller, requests: Sequence[pb.VerifyRequest]) -> Iterator[pb.VerifyResponse]:
+        first = requests[0]
+        _, signed = peek((*_message(each), fields.ciphertext("signature", each.signature)) for each in requests)
+        verdicts, version, effective = self._signing.verify(
+            caller.principal, fields.key_name("name", first.name), first.version, signed, _wanted(first)
         )
-        return pb.VerifyResponse(
-            header=self._headers.make(effective), valid=valid, version=version.version, parameters=_echo(request)
+        template = pb.VerifyResponse(
+            header=self._headers.make(effective), version=version.version, parameters=_echo(first)
         )
+        return _fill_copies(template, "valid", verdicts)
 
     @read("crypto.public_key")
     def GetPublicKey(self, caller: Caller, request: pb.GetPublicKeyRequest) -> pb.GetPublicKeyResponse:

@@ -12,6 +12,7 @@ from qkms_node.keys.algorithms import ENCODINGS
 from qkms_node.keys.encodings.forms import Pkcs8
 from qkms_node.keys.schemes.hashes import HASHES, compute_hash
 from qkms_node.keys.schemes.transit_signatures import TransitOptions as TransitOptions
+from qkms_node.service.crypto.admission import peek
 from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.opaque import Opaque
@@ -30,6 +31,7 @@ HASH_NAMES = tuple(HASHES)
 IN_PKCS8 = {name for name, encoding in ENCODINGS.items() if isinstance(encoding, Pkcs8)}
 """The algorithms whose material is exported as PKCS #8."""
 _KIND_OF_MAC = attrgetter("name", "version", "hash_name", "former_hash")
+_KIND_OF_SIGNATURE = attrgetter("name", "version", "options")
 
 
 class Message(Opaque):
@@ -79,18 +81,17 @@ class TransitHandlers(Handlers):
         pairs = map(attrgetter("data", "proof"), requests)
         return self._macs.verify_transit(*_select(caller, first), pairs, first.hash_name)
 
-    @read("crypto.sign", name="CryptoService/Sign")
-    def sign(self, caller: Caller, request: Message) -> Signed:
-        return self._signing.sign_transit(
-            *_select(caller, request), request.data, request.options, request.derivation
-        )
+    @read_each("crypto.sign", name="CryptoService/Sign", kind=_KIND_OF_SIGNATURE)
+    def sign(self, caller: Caller, requests: Sequence[Message]) -> Iterator[Signed]:
+        messages = map(attrgetter("data", "derivation"), requests)
+        return self._signing.sign_transit(*_select(caller, requests[0]), messages, requests[0].options)
 
-    @read("crypto.verify", name="CryptoService/Verify")
-    def verify(self, caller: Caller, request: Message) -> bool:
-        signature = fields.ciphertext("signature", request.proof)
-        return self._signing.verify_transit(
-            *_select(caller, request), request.data, signature, request.options, request.derivation
+    @read_each("crypto.verify", name="CryptoService/Verify", kind=_KIND_OF_SIGNATURE)
+    def verify(self, caller: Caller, requests: Sequence[Message]) -> Iterator[bool]:
+        _, signed = peek(
+            (each.data, each.derivation, fields.ciphertext("signature", each.proof)) for each in requests
         )
+        return self._signing.verify_transit(*_select(caller, requests[0]), signed, requests[0].options)
 
     @read("crypto.public_key", name="CryptoService/GetPublicKey")
     def derive_public_key(self, caller: Caller, request: Message) -> bytes:

@@ -20,7 +20,7 @@ from qkms_node.keys.schemes.scheme import Scheme
 from qkms_node.service.access.authorization import EXACT
 from qkms_node.service.keys.versions import Selection, Usable, Versions
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
-from qkms_node.service.work.queue import WorkQueue
+from qkms_node.service.work.queue import INLINE_MS, WorkQueue
 from qkms_node.service.work.waiting import wait_for
 
 T = TypeVar("T")
@@ -84,6 +84,9 @@ class KeyUseCases:
         self, principal: str, used: Usable[Scheme], operation: str, function: Callable[..., T], *arguments: object
     ) -> T:
         """Returns `function(*arguments)`, an operation of a version; slow ones wait in the work queue."""
-        start = partial(self._work.compute, principal, used.scheme.cost_ms(operation), function, *arguments)
+        cost_ms = used.scheme.cost_ms(operation)
+        if cost_ms < INLINE_MS:  # also for a later message of a run, which cannot wait
+            return function(*arguments)
+        start = partial(self._work.compute, principal, cost_ms, function, *arguments)
         # A rewrap wipes the material of a queued job, so the call then queues a new one.
         return wait_for((operation, used.version.wrapped), start, is_work=True)

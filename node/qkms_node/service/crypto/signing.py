@@ -4,9 +4,10 @@ Signatures use their standard encodings, so that other libraries can read them. 
 version. Signing therefore returns the version that it used, and callers pass it to verify.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from itertools import starmap
 
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import SIGNATURES
@@ -58,34 +59,37 @@ class Signing(KeyUseCases):
         principal: str,
         key_id: str,
         number: int,
-        message: bytes,
-        manner: SignatureOptions,
+        messages: Iterable[tuple[bytes, SignatureOptions]],
         wanted: Consistency | None,
-    ) -> tuple[bytes, VersionRecord, Consistency]:
-        """Signs with version `number`; 0: the primary one."""
+    ) -> tuple[Iterator[bytes], VersionRecord, Consistency]:
+        """Signs each message with version `number`; 0 means the primary one."""
         selection, effective = self._admit(principal, "crypto.sign", key_id, number, wanted)
         used = self._versions.to_sign(selection, SIGNATURES, "sign")
-        _check(used, message, manner)
-        signature = self._compute(principal, used, "sign", used.scheme.sign, used.material, message, manner)
-        return signature, used.version, effective
+
+        def sign_one(message: bytes, manner: SignatureOptions) -> bytes:
+            _check(used, message, manner)
+            return self._compute(principal, used, "sign", used.scheme.sign, used.material, message, manner)
+
+        return starmap(sign_one, messages), used.version, effective
 
     def verify(
         self,
         principal: str,
         key_id: str,
         number: int,
-        message: bytes,
-        signature: bytes,
-        manner: SignatureOptions,
+        signed: Iterable[tuple[bytes, SignatureOptions, bytes]],
         wanted: Consistency | None,
-    ) -> tuple[bool, VersionRecord, Consistency]:
-        """Verifies a signature by a version."""
+    ) -> tuple[Iterator[bool], VersionRecord, Consistency]:
+        """Verifies signatures by one version. Each comes after its message and options."""
         selection, effective = self._admit(principal, "crypto.verify", key_id, number, wanted)
         used = self._versions.to_process(selection, SIGNATURES, "verify")
-        _check(used, message, manner)
-        manners = add_vaults_default(used.scheme, manner) if used.key.transit else [manner]
-        valid = self._verify(principal, used, used.version.public_key, message, signature, manners)
-        return valid, used.version, effective
+
+        def verify_one(message: bytes, manner: SignatureOptions, signature: bytes) -> bool:
+            _check(used, message, manner)
+            manners = add_vaults_default(used.scheme, manner) if used.key.transit else [manner]
+            return self._verify(principal, used, used.version.public_key, message, signature, manners)
+
+        return starmap(verify_one, signed), used.version, effective
 
     def public_key(
         self, principal: str, key_id: str, number: int, wanted: Consistency | None
@@ -112,47 +116,52 @@ class Signing(KeyUseCases):
         return *self._versions.list_published(selection), effective
 
     def sign_transit(
-        self, principal: str, key_id: str, number: int, message: bytes, asked: TransitOptions, context: bytes
-    ) -> Signed:
-        """Signs with any version that may protect."""
+        self,
+        principal: str,
+        key_id: str,
+        number: int,
+        messages: Iterable[tuple[bytes, bytes]],
+        asked: TransitOptions,
+    ) -> Iterator[Signed]:
+        """Signs each message, which comes with its context, with any version that may protect."""
         selection, _ = self._admit(principal, "crypto.sign", key_id, number, None)
         used = self._versions.to_protect_with(selection, SIGNATURES, "sign")
         with _in_vaults_terms():
-            manner = choose_to_sign(used.scheme, asked, vault_defaults=bool(used.key.transit))
-            used.scheme.check_to_sign(message, manner)
+            chosen = choose_to_sign(used.scheme, asked, vault_defaults=bool(used.key.transit))
         # Older nodes would report any other salt as a forgery.
         ignored_salt = (
-            manner.salt is not None
-            and manner.salt != HASHES[manner.hash_name or used.scheme.hash_name].digest_size
+            chosen.salt is not None
+            and chosen.salt != HASHES[chosen.hash_name or used.scheme.hash_name].digest_size
             and self._versions.read_cluster_version() < INTEGRATIONS
         )
-        if ignored_salt:
-            manner = replace(manner, salt=None)
-        derived = _derive(used, context)
-        material = derived or used.material
-        signature = self._compute(principal, used, "sign", used.scheme.sign, material, message, manner)
-        public_key = subject_public_key(used.scheme.public_key(derived)) if derived else b""
-        return Signed(signature, used.version.version, public_key, ignored_salt)
+        manner = replace(chosen, salt=None) if ignored_salt else chosen
+        for message, context in messages:
+            with _in_vaults_terms():
+                used.scheme.check_to_sign(message, chosen)
+            derived = _derive(used, context)
+            material = derived or used.material
+            signature = self._compute(principal, used, "sign", used.scheme.sign, material, message, manner)
+            public_key = subject_public_key(used.scheme.public_key(derived)) if derived else b""
+            yield Signed(signature, used.version.version, public_key, ignored_salt)
 
     def verify_transit(
         self,
         principal: str,
         key_id: str,
         number: int,
-        message: bytes,
-        signature: bytes,
+        signed: Iterable[tuple[bytes, bytes, bytes]],
         asked: TransitOptions,
-        context: bytes,
-    ) -> bool:
-        """Verifies a signature that this cluster or Vault has made."""
+    ) -> Iterator[bool]:
+        """Verifies signatures that this cluster or Vault has made. Each comes after its message and context."""
         selection, _ = self._admit(principal, "crypto.verify", key_id, number, None)
         used = self._versions.to_process(selection, SIGNATURES, "verify")
-        with _in_vaults_terms():
-            manners = choose_to_verify(used.scheme, asked, signature, vault_defaults=bool(used.key.transit))
-            used.scheme.check(message, manners[0])
-        derived = _derive(used, context)
-        public_key = used.scheme.public_key(derived) if derived else used.version.public_key
-        return self._verify(principal, used, public_key, message, signature, manners)
+        for message, context, signature in signed:
+            with _in_vaults_terms():
+                manners = choose_to_verify(used.scheme, asked, signature, vault_defaults=bool(used.key.transit))
+                used.scheme.check(message, manners[0])
+            derived = _derive(used, context)
+            public_key = used.scheme.public_key(derived) if derived else used.version.public_key
+            yield self._verify(principal, used, public_key, message, signature, manners)
 
     def derive_public_key(self, principal: str, key_id: str, number: int, context: bytes) -> bytes:
         """Returns the raw public key of a version for a context."""

@@ -17,10 +17,11 @@ from msgspec import structs
 from basics.eventually import eventually
 from one_node.local_node import BOB
 from protocols.frontend_node import frontend_node
+from qkms.batchable import BY_FIELD
 from qkms.crypto.ciphertext import Cipher
 from qkms.v1 import common_pb2, crypto_pb2_grpc
 from qkms.v1 import crypto_pb2 as pb
-from qkms_client import RateLimit, Rule
+from qkms_client import RateLimit, Rule, batch
 from qkms_node.access.guard import Guard
 from qkms_node.api import turns
 from qkms_node.api.batch import Batch
@@ -35,7 +36,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 CALLER = Caller("rpc", BOB.uri)
 RULES = [
-    Rule(("crypto.*",), keys=("open", "mac", "missing")),
+    Rule(("crypto.*",), keys=("open", "mac", "missing", "signing")),
     Rule(("crypto.*",), keys=("own",), own_keys=True, creators=("*/alice",)),
     Rule(("crypto.encrypt",), keys=("bound",), context_keys=("tenant",)),
     Rule(("crypto.*",), keys=("limited",), rate_limit=RateLimit(per_minute=1, burst=3)),
@@ -49,6 +50,7 @@ async def node(tmp_path, monkeypatch):
         for key in ("open", "bound", "own", "limited", "denied"):
             await started.admin.create_key(key)
         await started.admin.create_key("mac", algorithm="HMAC_SHA256")
+        await started.admin.create_key("signing", algorithm="ED25519")
         await started.admin.create_policy("bob", RULES)
         await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
         started.api = started.node.node._listeners.api
@@ -145,6 +147,7 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
     made = await make_ciphertexts(node)
     stub = crypto_pb2_grpc.CryptoServiceStub(node.rpc)
     tag = (await stub.Mac(pb.MacRequest(name="keys/mac", data=b"x"))).mac
+    signature = (await stub.Sign(pb.SignRequest(name="keys/signing", message=b"x"))).signature
 
     def build(item):
         name = f"keys/{item.key}"
@@ -153,6 +156,8 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
         bound = {"name": name, "context": {"": "x"} if item.is_bad and item.field != "decrypt" else context}
         of_mac = "keys/mac" if item.context else name
         mac = tag[item.is_bad :]
+        of_signer = {"name": "keys/signing" if item.context else name, "version": item.version}
+        message = {} if item.is_bad else {"message": item.data if item.data[0] % 2 else b"x"}
         return item.field, {
             "encrypt": pb.EncryptRequest(**bound, plaintext=item.data, correlation_id=item.id),
             "decrypt": pb.DecryptRequest(**bound, ciphertext=ciphertext, correlation_id=item.id),
@@ -161,6 +166,8 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
             "derive_key": pb.DeriveKeyRequest(**bound, version=item.version, length=16 * len(item.id)),
             "mac": pb.MacRequest(name=of_mac, data=item.data, all_versions=item.is_bad),
             "verify_mac": pb.VerifyMacRequest(name=of_mac, version=item.version, data=b"x", mac=mac),
+            "sign": pb.SignRequest(**of_signer, **message),
+            "verify": pb.VerifyRequest(**of_signer, **message, signature=signature),
         }[item.field]
 
     async def describe(request, answer):
@@ -178,8 +185,19 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
                 response.plaintext = response.ciphertext = b""
         return level, response
 
+    methods = {
+        "Encrypt",
+        "Decrypt",
+        "Rewrap",
+        "GenerateDataKey",
+        "DeriveKey",
+        "Mac",
+        "VerifyMac",
+        "Sign",
+        "Verify",
+    }
     choices = {
-        "field": ["encrypt", "decrypt", "rewrap", "generate_data_key", "derive_key", "mac", "verify_mac"],
+        "field": [field for field, batched in BY_FIELD.items() if batched.method in methods],
         "key": ["open", "open", "bound", *KEYS],
         "context": range(len(CONTEXTS)),
         "version": [1, 1, 2],
@@ -203,7 +221,7 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
             assert len(records) == counts.total() == 200
             seen.append((described, records, counts))
         require_equal(*seen)
-    assert set(+followers) == {"Encrypt", "Decrypt", "Rewrap", "GenerateDataKey", "DeriveKey", "Mac", "VerifyMac"}
+    assert set(+followers) == methods
 
 
 @pytest.mark.parametrize("path", ["encrypt", "decrypt", "rewrap", "hmac"])
@@ -325,12 +343,15 @@ async def test_every_field_is_either_part_of_the_kind_or_read_from_each_request(
         "consistency": {"level": 1},
         "ciphertext": b"\1" * 99,
         "all_versions": True,
+        "parameters": {"salt_length": 1},
     }
     operations = [each for each in node.api.crypto.list_operations() if each.kind]
     assert operations
     for operation in operations:
         request = getattr(pb, f"{operation.name.partition('/')[2]}Request")
-        for name in set(request.DESCRIPTOR.fields_by_name) - of_each:
+        is_signature = request in (pb.SignRequest, pb.VerifyRequest)
+        of_signature = {"message", "digest", "context", "encoding", "signature"} if is_signature else set()
+        for name in set(request.DESCRIPTOR.fields_by_name) - of_each - of_signature:
             assert operation.kind(request(**{name: values.get(name, 1)})) != operation.kind(request()), name
 
 
@@ -345,6 +366,46 @@ async def test_no_later_item_of_a_run_escapes_a_limit(node):
         [alone] = await run(node, [large])
         assert alone != "OK"
         assert await run(node, [encrypt(node, "open"), large, encrypt(node, "open")]) == ["OK", alone, "OK"]
+
+
+@pytest.mark.parametrize(("algorithm", "joined"), [("ECDSA_P256_SHA256", 3), ("ECDSA_P384_SHA384", 0)])
+async def test_each_message_of_a_batch_is_signed_as_it_asks(node, followers, algorithm, joined):
+    await node.admin.create_key("ecdsa", algorithm=algorithm)
+    asked = [(bytes([number]), bool(number % 2)) for number in range(4)]
+    results = await node.admin.batch([batch.sign("ecdsa", message, p1363=raw) for message, raw in asked])
+    assert followers["Sign"] == joined
+    checks = [
+        batch.verify("ecdsa", message + tail, signed, p1363=raw)
+        for (message, raw), signed in zip(asked, results, strict=True)
+        for tail in (b"", b"forged")
+    ]
+    assert [bool(each) for each in await node.admin.batch(checks)] == [True, False] * 4
+    assert followers["Verify"] == (7 if joined else 0)
+
+
+async def test_a_batch_of_signatures_has_the_results_and_records_of_single_items(node, followers):
+    await node.admin.update_policy("bob", [Rule(("*",))])
+    await node.transit("keys/derived", type="ed25519", derived=True)
+    items = [{"input": encode(bytes([number])), "context": encode(b"c" * (number % 4))} for number in range(1, 9)]
+
+    async def send(size):
+        results = []
+        for at in range(0, len(items), size):
+            response = await node.vault("transit/sign/derived", batch_input=items[at : at + size])
+            results += response.json()["data"]["batch_results"]
+        return results
+
+    require_equal(await observe(node, partial(send, 1)), await observe(node, partial(send, len(items))))
+    assert followers["Sign"] == 4
+
+    signed = [
+        {**item, "signature": made.get("signature")} for item, made in zip(items, await send(8), strict=True)
+    ]
+    signed = [each for each in signed if each["signature"]]
+    signed[2]["context"] = signed[0]["context"]
+    checked = await node.transit("verify/derived", batch_input=signed)
+    assert [each["valid"] for each in checked["batch_results"]] == [True, True, False, True, True, True]
+    assert followers["Verify"] == 5
 
 
 async def test_each_rsa_ciphertext_of_a_batch_gets_its_own_plaintext(node):
