@@ -72,7 +72,7 @@ class Node:
             "rejoining": self.base.rejoining.run,
             "inventory": self.base.inventory.run,
             "role": self._watch_role,
-            **self._listeners.evictions,
+            "eviction": self._listeners.evict,
         }
         for name, loop in loops.items():
             self.start_loop(name, loop)

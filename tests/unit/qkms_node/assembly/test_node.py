@@ -11,7 +11,7 @@ from qkms_client import AsyncClient
 from qkms_node.assembly.health import Health
 from qkms_node.frontends import listener
 from qkms_node.frontends.grpc import callers
-from qkms_node.frontends.grpc.eviction import Eviction
+from qkms_node.frontends.grpc.eviction import Sweeper
 from qkms_node.service.cluster.rejoining import Rejoining
 from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.maintenance import supervisor
@@ -55,11 +55,11 @@ async def test_failing_housekeeping_is_reported_and_resumes(tmp_path, monkeypatc
         failed = asyncio.create_task(local.node.wait_failed())
         await until(lambda: base.metrics.health["read"])
         assert not count_findings()
-        steps = {Eviction: "_sweep", Rejoining: "_step", Supersession: "follow_mark", Health: "_update"}
+        steps = {Sweeper: "_sweep", Rejoining: "_step", Supersession: "follow_mark", Health: "_update"}
         with monkeypatch.context() as patch:
             for owner, step in steps.items():
                 patch.setattr(owner, step, fail)
-            names = {"rpc eviction", "rejoining", "role", "health"}
+            names = {"eviction", "rejoining", "role", "health"}
             await until(lambda: names <= {text.split('"')[1] for text in base.supervisor.list_findings()})
             assert count_findings()
             assert not base.metrics.health["read"]

@@ -33,7 +33,7 @@ from qkms_client.aio.runner import AsyncRunner
 from qkms_client.transport.failures.status import NotSent
 from qkms_client.transport.identity.credentials import BaseCredentials
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
-from qkms_node.frontends.grpc.eviction import Eviction
+from qkms_node.frontends.grpc.eviction import Sweeper
 from qkms_node.service.cluster import old_quorum
 from qkms_node.service.restore import witnesses
 
@@ -101,7 +101,7 @@ class Transport:
         runtime.patch(BaseCredentials, "current", lambda credentials, _: credentials._read_pem()[1])
         runtime.patch(AsyncRunner, "_probe", lambda _, address, timeout_s, _node: self._probe(address, timeout_s))
         runtime.substitute(ReloadingCredentials, lambda *_, **__: SimpleNamespace(credentials=lambda: None))
-        runtime.patch(Eviction, "run", lambda _: asyncio.Event().wait())
+        runtime.patch(Sweeper, "run", lambda _: asyncio.Event().wait())
         # These two would open real sockets. The call that follows the first shows whether the member answers.
         runtime.patch(old_quorum, "node_certificate", lambda *_: "")
         runtime.patch(old_quorum, "identify_raft_peer", lambda *_: "")
