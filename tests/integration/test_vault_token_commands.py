@@ -3,18 +3,16 @@
 import asyncio
 import json
 import os
-import shutil
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from subprocess import PIPE
 
 import pytest
 
-from deployments.installed_programs import BIN
 from one_node.local_node import ALICE, BOB
 from other_servers.other_programs import QUIET, program
 from protocols.frontend_node import frontend_node
-from runbooks.walkthrough import read_blocks, require_shown
+from runbooks.walkthrough import read_blocks
 
 pytestmark = pytest.mark.slow
 
@@ -52,29 +50,21 @@ async def test_token_and_status_commands(tmp_path):
         assert "permission denied: invalid token" in await run("token lookup", child, code=2)
 
 
-@pytest.mark.skipif(not shutil.which("jq"), reason="the guide needs jq")
 async def test_the_guides_job_renews_a_token_that_expires_soon(tmp_path):
-    section = "integrations/vault.md", "If your program never renews its token"
-    renew, list_expiring = read_blocks(*section)
-    path = f"{BIN}:{Path(program('vault')).parent}:{os.environ['PATH']}"
+    [renew] = read_blocks("integrations/vault.md", "If your program never renews its token")
+    path = f"{Path(program('vault')).parent}:{os.environ['PATH']}"
     async with frontend_node(tmp_path) as front:
-        files = front.node.authority.issue(ALICE)
-        (tmp_path / "profile.toml").write_text(
-            f'ca = "{files.ca}"\ncertificate = "{files.certificate}"\nprivate_key = "{files.private_key}"\n'
-            f'[endpoints]\nnode-1 = "{front.admin.profile.endpoints["node-1"]}"\n'
-        )
-        environment = QUIET | {"PATH": path, "HOME": str(tmp_path), "QKMS_PROFILE": "profile.toml"}
-        environment |= {"VAULT_ADDR": front.url("vault", ""), "VAULT_CACERT": str(files.ca)}
-
-        async def run(line):
-            process = await asyncio.create_subprocess_shell(line, cwd=tmp_path, env=environment, stdout=PIPE)
-            output, _ = await process.communicate()
-            assert process.returncode == 0
-            return output.decode()
-
+        environment = QUIET | {"PATH": path, "HOME": str(tmp_path), "VAULT_ADDR": front.url("vault", "")}
+        environment["VAULT_CACERT"] = str(front.node.authority.issue(ALICE).ca)
         made = await front.admin.create_token("spiffe://example/service/seaweed", ttl=timedelta(days=30))
         (tmp_path / "token").write_text(made.token)
-        await run(renew.replace(" >", " -increment=48h >"))
-        require_shown(*section, await run(list_expiring))
-        await run(renew)
-        assert (await run(list_expiring)).split()[1:] == [BOB.uri]
+
+        async def count_days_left_after(line):
+            process = await asyncio.create_subprocess_shell(line, cwd=tmp_path, env=environment, stdout=PIPE)
+            assert await process.communicate() == (b"", None)
+            assert process.returncode == 0
+            [token] = [each async for each in front.admin.list_tokens() if "seaweed" in each.principal]
+            return round((token.expire_time - datetime.now(UTC)) / timedelta(days=1))
+
+        assert await count_days_left_after(renew.replace(" >", " -increment=48h >")) == 2
+        assert await count_days_left_after(renew) == 30
