@@ -212,7 +212,7 @@ class Balancer(Distance):
         servers = [f"server {node} {self.network.rpc(node)}" for node in self.layout.nodes]
         port = self.start_haproxy("balancer", "balance roundrobin", *servers)
         self.profile_changes = {"endpoints": {"balancer": f"{HOST}:{port}"}, "pin_endpoints": True}
-        certificates = {ssl.get_server_certificate((HOST, port), timeout=10) for _ in servers}
+        certificates = {ssl.get_server_certificate((HOST, port), timeout=10) for _ in 2 * servers}
         require(len(certificates) == len(servers), "the balancer does not take the nodes in turn")
 
 
