@@ -1,6 +1,6 @@
 """Calls the EnrolService of one node, on a connection of its own: such calls are weeks apart."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from functools import partial
 
@@ -16,18 +16,23 @@ from qkms_client.transport.process.forking import CALLS
 from qkms_client.transport.process.greenlets import open_channel
 
 
+def check_node(profile: Profile, address: str, known: Collection[str] = ()) -> str:
+    """Returns the certificate of a node at the address, if possible one that is not `known`. Raises NotANode."""
+    ca = profile.read_tls()[0]
+    check = partial(node_certificate, address, ca, profile.certificate, profile.private_key, proxy=profile.proxy)
+    return find_new_node(check, known, profile.attempt_timeout_s)
+
+
 @contextmanager
 def open_enrol_service(
-    profile: Profile, address: str, known: set[str] | None = None
+    profile: Profile, address: str, known: Collection[str] = ()
 ) -> Iterator[enrol_pb2_grpc.EnrolServiceStub]:
     """Yields the stub. Raises NotANode, and a QkmsError for a failed call.
 
-    `known` has the certificates of the nodes that were met at this address before, and gets that of another one.
+    It trusts the `known` results of `check_node`. Without any, it makes that check itself.
     """
-    ca, certificate, private_key = profile.read_tls()
-    check = partial(node_certificate, address, ca, profile.certificate, profile.private_key, proxy=profile.proxy)
-    known = set() if known is None else known
-    known.add(find_new_node(check, known, profile.attempt_timeout_s))
+    known = known or [check_node(profile, address)]
+    _, certificate, private_key = profile.read_tls()
     credentials = grpc.ssl_channel_credentials("".join(known).encode(), private_key, certificate)
     with open_channel(address, credentials, profile.proxy) as channel, CALLS:
         try:

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from itertools import cycle
 
+import grpc
 import pytest
 
 from networks.forwarding import forwarding
@@ -15,7 +16,7 @@ from qkms_client import errors
 from qkms_client.transport.identity import credentials
 from qkms_client.transport.identity.renewal import _request_certificate
 from sdk_rigs.either_client import Sdk
-from sdk_rigs.scripted_nodes import header
+from sdk_rigs.scripted_nodes import Refuse, header
 
 GET = "KeyService/GetKey"
 TURNS = ["12", "123", "1123", "1211"]
@@ -73,15 +74,21 @@ async def test_a_client_connects_although_the_balancer_keeps_in_step_with_it(clu
 
 
 @pytest.mark.parametrize("turns", TURNS)
-async def test_a_certificate_is_renewed_whatever_the_order(cluster, turns):
+@pytest.mark.parametrize("signer", ["node-1", "node-2"])
+async def test_a_certificate_is_renewed_whatever_the_order(cluster, turns, signer):
     renewal = "EnrolService/RenewCertificate"
     response = enrol_pb2.RenewCertificateResponse(
         certificate=ssl.PEM_cert_to_DER_cert(cluster.profile().ca.read_text())
     )
-    cluster.on_all(renewal, enrol_pb2.RenewCertificateRequest, lambda *_: response)
+
+    def refuse(*_):
+        raise Refuse("CA_NOT_HERE", grpc.StatusCode.FAILED_PRECONDITION)
+
+    cluster.on_all(renewal, enrol_pb2.RenewCertificateRequest, refuse)
+    cluster.nodes[signer].on(renewal, enrol_pb2.RenewCertificateRequest, lambda *_: response)
     async with behind(cluster, cycle(turns).__next__) as profile:
         await asyncio.to_thread(_request_certificate, profile, b"request")
-    assert cluster.total(renewal) == 1
+    assert len(cluster.nodes[signer].requests(renewal)) == 1
 
 
 async def test_a_node_that_was_down_costs_one_check(cluster, kind, checks):
