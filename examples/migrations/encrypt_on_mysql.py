@@ -25,6 +25,8 @@ def upgrade() -> None:
     """Takes steps 2 to 5 of the guide."""
     bind = op.get_bind()
     definition = bind.exec_driver_sql("SHOW CREATE TABLE users").one()[1]
+    if "SYSTEM VERSIONING" in definition:
+        raise RuntimeError("the table's history would keep the plaintexts; drop its system versioning first")
     lines = [line.strip(" ,") for line in definition.splitlines() if "`email`" in line]
     unknown = [line for line in lines if not re.fullmatch(f"{COLUMN}|{UNIQUE}", line)]
     if unknown := unknown + list(bind.exec_driver_sql("SHOW TRIGGERS LIKE 'users'").scalars()):

@@ -216,11 +216,22 @@ def test_the_migration_encrypts_a_column(db, guide):
             db.run(sa.insert(user).values(email=refused))
 
 
+def test_the_steps_by_hand_convert_another_character_set(db, guide):
+    db.run("CREATE TABLE users (id int PRIMARY KEY, email varchar(100) CHARACTER SET utf16)")
+    db.run("INSERT INTO users VALUES (1, 'zoë@example.org')")
+    db.run("ALTER TABLE users MODIFY email varchar(100) CHARACTER SET utf8mb4")
+    db.run("ALTER TABLE users MODIFY email MEDIUMBLOB")
+    assert not reencrypt(db.engine, guide.User.email, from_plaintext=True).remaining
+    db.run("CREATE UNIQUE INDEX ix_users_email ON users (email(32))")
+    assert db.run(sa.select(guide.User.email)) == [("zoë@example.org",)]
+
+
 @pytest.mark.parametrize(
     "statement",
     [
         "ALTER TABLE users ADD UNIQUE (email, id)",
         "ALTER TABLE users ADD INDEX (email)",
+        "ALTER TABLE users /*M! ADD SYSTEM VERSIONING */ /*!80000 ADD INDEX (email) */",  # only MariaDB has it
         "ALTER TABLE users ADD CHECK (email <> 'root')",
         "ALTER TABLE users ADD domain varchar(100) AS (substring_index(email, '@', -1))",
         "ALTER TABLE users ALTER email SET DEFAULT 'nobody'",
@@ -233,6 +244,6 @@ def test_the_migration_changes_nothing_if_it_would_change_a_constraint(db, guide
     fill(db)
     db.run(statement)
     before = db.run("SHOW CREATE TABLE users")
-    with pytest.raises(RuntimeError, match=r"would see ciphertexts|may ignore case"):
+    with pytest.raises(RuntimeError, match=r"would see ciphertexts|may ignore case|keep the plaintexts"):
         guide.migrate(db.engine)
     assert db.run("SHOW CREATE TABLE users") == before
