@@ -128,6 +128,7 @@ async def test_many_calls_at_once(both: tuple[Any, Any]) -> None:
 
 
 async def test_a_deadline_is_kept(both: tuple[Any, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("qkms_node.service.crypto.admission.INLINE_MS", 0)
     monkeypatch.setattr(WorkQueue, "compute", lambda *_: asyncio.get_running_loop().create_future())  # never done
     with pytest.raises(grpc.aio.AioRpcError) as late:
         await both[1].Sign(pb.SignRequest(name="keys/tokens", message=b"x"), timeout=0.1)
