@@ -65,8 +65,19 @@ async def test_a_client_connects_although_the_balancer_keeps_in_step_with_it(clu
     """The first check of each probe reaches node-1, and every other connection node-2."""
     planned = []
     probe = credentials.BaseCredentials.probe
-    monkeypatch.setattr(credentials.BaseCredentials, "probe", lambda *given: planned.append(1) or probe(*given))
-    async with behind(cluster, lambda: planned.pop() if planned else 2) as profile:
+    check = credentials.node_certificate
+
+    def plan_and_probe(*given):
+        planned.append(cluster.endpoints["node-1"])
+        probe(*given)
+
+    def check_as_planned(address, *given, **options):
+        """Dials node-1 itself, because gRPC's retries could take that turn of the balancer."""
+        return check(planned.pop() if planned else address, *given, **options)
+
+    monkeypatch.setattr(credentials.BaseCredentials, "probe", plan_and_probe)
+    monkeypatch.setattr(credentials, "node_certificate", check_as_planned)
+    async with behind(cluster, lambda: 2) as profile:
         sdk = Sdk(profile, kind)
         await sdk("get_key", "payments")
         await sdk.close()
