@@ -3,6 +3,8 @@
 import re
 from datetime import timedelta
 
+from qkms.plurals import count_of
+
 __all__ = ["EXAMPLES", "UNIT_NAMES", "UNIT_SECONDS", "describe_duration", "is_bare_number", "parse_duration"]
 
 EXAMPLES = "90s, 1h30m, 7d, 1y or P30D"
@@ -49,7 +51,7 @@ def describe_duration(seconds: float) -> str:
     for unit, name in UNIT_NAMES.items():
         count, seconds = (round(seconds, 6), 0.0) if unit == "s" else divmod(seconds, UNIT_SECONDS[unit])
         if count:
-            parts.append(f"{count:g} {name}{'' if count == 1 else 's'}")
+            parts.append(count_of(count, name, spec="g"))
     return " ".join(parts) or "0 seconds"
 
 

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from nicegui import ui
 
+from qkms.plurals import count_of
 from qkms_client.console.layout import MAX_ROWS, PAGE, first, page_layout, shown
 from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
@@ -53,7 +54,7 @@ def add_page(monitor: Monitor) -> None:
             pages.max = max(1, -(-total // PAGE))
             pages.set_value(min(pages.value or 1, pages.max))
             pages.set_visibility(total > PAGE)
-            counted = f"{total} {'key' if total == 1 else 'keys'}"
+            counted = count_of(total, "key")
             count.set_text(f"the first {counted}; search for the others" if total == MAX_ROWS else counted)
             if rows:
                 titles = [{"name": name, "label": name, "field": name, "align": "left"} for name in _COLUMNS]

@@ -2,6 +2,7 @@
 
 from nicegui import ui
 
+from qkms.plurals import count_of
 from qkms_client import root_path
 from qkms_client.console import site_map
 from qkms_client.console.layout import heading, legend, listing, page_layout
@@ -35,7 +36,7 @@ def root_text(view: View) -> str:
         why = "; ".join(filter(None, (root_path.describe_attempt(status), status.seeding)))
         return f"{why[0].upper()}{why[1:]}."
     count = len(root.qkd_key_ids)
-    basis = f"{count} QKD {'key' if count == 1 else 'keys'}" if count else "no QKD keys"
+    basis = count_of(count, "QKD key") if count else "no QKD keys"
     if root.qkd_key_ids:
         basis += f", with a QBER of at most {root.qber:.1%}" if root.qber < 1 else ", with an unknown QBER"
     relays = f", seen by the relays {', '.join(root.relays)}" if root.relays else ""

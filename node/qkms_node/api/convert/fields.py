@@ -10,6 +10,7 @@ from google.protobuf.duration_pb2 import Duration
 
 from qkms.crypto import limits
 from qkms.key_ids import KEY_ID_RULE, is_basic, is_key_id
+from qkms.plurals import count_of
 from qkms.v1 import common_pb2
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
@@ -184,9 +185,9 @@ def duration_text(milliseconds: int) -> str:
     for unit, size in (("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000)):
         count, rest = divmod(rest, size)
         if count:
-            parts.append(f"{count} {unit}{'s' if count > 1 else ''}")
+            parts.append(count_of(count, unit))
     if rest or not parts:
-        parts.append(f"{rest / 1000:g} second{'' if rest == 1000 else 's'}")
+        parts.append(count_of(rest / 1000, "second", spec="g"))
     return " ".join(parts)
 
 
