@@ -1,5 +1,8 @@
 """Describes a root epoch for people: its path, and whether each fact is measured, declared or unknown. Pure."""
 
+from collections.abc import Sequence
+
+from qkms.plurals import pluralise
 from qkms_client.types import EpochState, Grade, NodeStatus, RootEpoch, RootHop
 
 COLUMNS = ("from", "to", "under", "site", "link", "relays", "QBER")
@@ -8,6 +11,11 @@ RECOVERY_COPY = (
     "encrypted to the recovery key, under ML-KEM-768 and X25519 alone, at every site and witness: "
     "QKD does not protect that copy"
 )
+
+
+def name_epochs(epochs: Sequence[int]) -> str:
+    """Returns "root epoch 2", "root epochs 2, 3" or "no root epoch"."""
+    return f"{pluralise(len(epochs), 'root epoch')} {', '.join(map(str, epochs))}" if epochs else "no root epoch"
 
 
 def describe_attempt(status: NodeStatus) -> str:

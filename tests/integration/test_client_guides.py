@@ -42,6 +42,7 @@ def running(tmp_path_factory):
 def shell(running, monkeypatch):
     monkeypatch.chdir(running.folder)
     monkeypatch.setenv("QKMS_PROFILE", PROFILE)
+    monkeypatch.setenv("NO_COLOR", "1")
     monkeypatch.setattr(testing._NamedTextIOWrapper, "isatty", lambda stream: stream.name == "<stdout>")
     return running
 

@@ -62,6 +62,6 @@ def test_neither_a_former_witness_nor_an_old_operator_gets_in(tmp_path):
         shell.run(f"{INIT}\nsed -i /node-2/d new/operator/profile.toml")
         shell.run(SERVE, "new/node-1")
         shell.wait_until("qkms-node unseal --config new/node-1/node.toml", "was not sealed")
-        assert "1 keys restored" in shell.run(RESTORE)
+        assert "1 key restored" in shell.run(RESTORE)
         add_witness(shell, re.search("`(qkms cluster add .*?)`", refusal)[1], "node-2")
         assert "witness" in shell.run("qkms --profile example/operator/profile.toml cluster members").lower()

@@ -116,7 +116,7 @@ def test_what_is_ten_seconds_old_survives_the_loss_of_every_node(tmp_path):
         dry_run, restore = replace_nodes(cluster, backups)
         shell.run(dry_run, typed=shares)
         output = shell.run(restore, typed=shares)
-        assert re.search(r"segments: +\d+ frames", output)
+        assert re.search(r"segments: +\d+ frames?,", output)
         assert "Lost" not in output
         shell.require_shown(PAGE, "Restore a cluster")
         assert late.decrypt(KEY, ciphertext, timeout=patient(30)).plaintext == b"new"

@@ -105,7 +105,7 @@ def test_seals_restarts_recovery_and_backup(sealed_apart: World, tmp_path: Path)
     assert f"epochs {root.epoch}" in run(world, "recovery", "verify", *share_options)
     backup = tmp_path / "backup"
     run(world, "backup", "save", str(backup))
-    assert "intact; 1 keys" in run(world, "backup", "verify", str(backup), *share_options)
+    assert "intact; 1 key " in run(world, "backup", "verify", str(backup), *share_options)
 
     # One node restarts alone and gets the root from a peer.
     cluster.nodes["node-3"].kill()
@@ -130,7 +130,7 @@ def test_seals_restarts_recovery_and_backup(sealed_apart: World, tmp_path: Path)
     unseal_node_1(world)
     wait_refused(e.RootNotReady, lambda: world.payments.decrypt("payments", sealed, timeout=patient(1.0)))
     opened = run(world, "recovery", "open", "--node", "node-1", *share_options)
-    assert opened == f"node-1 holds root epochs {root.epoch}\n"
+    assert opened == f"node-1 holds root epoch {root.epoch}\n"
     every_root_open(world)
     assert world.payments.decrypt("payments", sealed).plaintext == b"data"
 

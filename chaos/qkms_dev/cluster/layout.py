@@ -25,6 +25,7 @@ import tomli_w
 
 from qkms.fs import lookup
 from qkms.fs.secret_folders import create_secret_folder
+from qkms.plurals import count_of
 from qkms_dev.cluster.ports import free_ports, is_taken
 from qkms_dev.cluster.topology import full_mesh, localise
 from qkms_qkd.topology.file import TopologyFile
@@ -195,7 +196,7 @@ def open_layout(
         layout = read_layout(folder, record)
         if nodes is not None and nodes != len(layout.nodes):
             raise LayoutError(
-                f"{folder} holds a cluster of {len(layout.nodes)} nodes, not {nodes}; "
+                f"{folder} holds a cluster of {count_of(len(layout.nodes), 'node')}, not {nodes}; "
                 "omit --nodes to resume it, or choose another folder with --dir"
             )
         if topology is not None and (topology, declared) != (layout.topology, layout.declared):

@@ -11,6 +11,7 @@ from typing import Any
 from uuid import uuid4
 
 from qkms.pki.development import Identity
+from qkms.plurals import count_of
 from qkms_client.errors import CiphertextRejected
 from qkms_client.types import Encrypted, Grade, NodeStatus, Role, VersionState
 from qkms_dev.cluster.config import ENCRYPTORS, EVERY_NODE
@@ -59,7 +60,9 @@ class Tour:
         assert root is not None
         expect(root.grade is Grade.QKD_PQC, f"the grade is QKD+PQC, not {root.grade}")
         self._epoch = root.epoch
-        return f"{len(root.qkd_key_ids)} QKD keys mixed in, grade {root.grade}, open on {', '.join(seen)}"
+        return (
+            f"{count_of(len(root.qkd_key_ids), 'QKD key')} mixed in, grade {root.grade}, open on {', '.join(seen)}"
+        )
 
     def create_key(self) -> str:
         """A new key has one version, of the root's grade."""

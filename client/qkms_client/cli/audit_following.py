@@ -23,7 +23,7 @@ from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.bounded import read_file
 from qkms_client.cli.audit_reading import format_json
-from qkms_client.cli.output import print_lines
+from qkms_client.cli.output import warn
 from qkms_client.errors import HistoryCompacted, ProfileInvalid, Retryable
 from qkms_client.flows.audit_backwards import position_of
 from qkms_client.sync.client import Client
@@ -127,9 +127,9 @@ class Follower:
             return False
         missing, node, after, records = best
         if after < last.number:
-            _warn(f"{node} has begun another chain of {self._cursor.chain}; reading it from its start")
+            warn(f"{node} has begun another chain of {self._cursor.chain}; reading it from its start")
         if missing > 0 and after:
-            _warn(f"{self._cursor.chain} {after + 1} to {after + missing} are missing: {node} no longer has them")
+            warn(f"{self._cursor.chain} {after + 1} to {after + missing} are missing: {node} no longer has them")
         numbers = enumerate(pairwise(map(position_of, records)), 1)
         printed = records[: next((at for at, (one, other) in numbers if other > one + 1), None)]
         self._print(name, printed)
@@ -141,12 +141,12 @@ class Follower:
         except ProfileInvalid:
             if self._node:
                 raise
-            _warn(f"{node} is no longer a member; its records that were not read yet are missing")
+            warn(f"{node} is no longer a member; its records that were not read yet are missing")
             self._members = [each for each in self._members if each != node]
             return last.number, []
         except Retryable as error:
             if node not in self._silent:
-                _warn(f"waiting for {node}: {error}")
+                warn(f"waiting for {node}: {error}")
             self._silent.add(node)
             return last.number, []
         self._silent.discard(node)
@@ -188,7 +188,7 @@ class Follower:
         _sync_output()
         for record in records:
             if record.damage:
-                _warn(f"damaged audit: {name or self._cursor.chain}: {record.damage}")
+                warn(f"damaged audit: {name or self._cursor.chain}: {record.damage}")
         history = 0 if name else self._client.history
         self._cursor.positions[name] = Position(position_of(records[-1]), _digest(records[-1]), history)
         self._save()
@@ -221,7 +221,3 @@ def _parse(data: bytes) -> Cursor:
 
 def _digest(record: AuditRecord) -> str:
     return hashlib.sha256(record.line).hexdigest()
-
-
-def _warn(text: str) -> None:
-    print_lines(f"qkms: warning: {text}", err=True)

@@ -8,6 +8,7 @@ from datetime import datetime
 from pathlib import Path
 
 from qkms.audit import fields_of
+from qkms.plurals import count_of
 from qkms_client.cli.progress import Progress
 from qkms_client.errors import HistoryCompacted
 from qkms_client.flows.audit_backwards import position_of
@@ -87,7 +88,8 @@ def _write(
                 damage.append(f"{path.name}, line {count}: {record.damage}")
             if not count % PAGE:
                 progress.report(
-                    f"{path.name}: exported {count:,} records, {max(0, length - record.number):,} remain"
+                    f"{path.name}: exported {count_of(count, 'record', spec=',')}, "
+                    f"{max(0, length - record.number):,} remain"
                 )
     return Exported(count, damage, skipped, missing_first)
 

@@ -12,6 +12,7 @@ from qkms.fs import lookup
 from qkms.fs.places import has_audit_copies
 from qkms.fs.segment_files import FOLDER
 from qkms.pki.backup_signature import locate_signature
+from qkms.plurals import count_of
 from qkms_client.cli.output import warn
 from qkms_client.formats.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
 from qkms_client.formats.segments import format_time, reject_broken_link
@@ -158,4 +159,4 @@ def _describe(history: StoredHistory) -> str:
 
 
 def _describe_reach(reach: Reach) -> str:
-    return f"{reach.backup.path}, which reaches {format_time(reach.time)} with {reach.key_count} keys"
+    return f"{reach.backup.path}, which reaches {format_time(reach.time)} with {count_of(reach.key_count, 'key')}"

@@ -12,6 +12,7 @@ import click
 
 from qkms.batchable import MAX_BATCH_BYTES, MAX_BATCH_CALLS
 from qkms.cli.parameters import STREAM
+from qkms.plurals import count_of
 from qkms_client import batch
 from qkms_client.batch import Item
 from qkms_client.cli.batch_lines import (
@@ -116,7 +117,7 @@ class _Progress:
         if self._shown and now - self._reported_at >= PROGRESS_INTERVAL_S:
             self._reported_at = now
             rate = self.items / (now - self._begun)
-            click.echo(f"{self.items} items, {self.failed} failed, {rate:.0f} per second", err=True)
+            click.echo(f"{count_of(self.items, 'item')}, {self.failed} failed, {rate:.0f} per second", err=True)
 
 
 def run(settings: Settings, source: str, target: str, operation: BatchOperation, *, encoded: bool) -> None:
@@ -141,7 +142,8 @@ def run(settings: Settings, source: str, target: str, operation: BatchOperation,
         print_json({"items": progress.items, "failed": progress.failed}, err=target == STREAM)
     elif progress.failed:
         click.echo(
-            f"qkms: {progress.failed} of {progress.items} items failed; their output lines say why", err=True
+            f"qkms: {progress.failed} of {count_of(progress.items, 'item')} failed; their output lines say why",
+            err=True,
         )
     if progress.failed:
         raise SystemExit(SOME_FAILED)
@@ -192,7 +194,10 @@ def _process(
 
 
 def _report_position(lines: int) -> None:
-    click.echo(f"qkms: {lines} lines are done; continue with the input after line {lines}", err=True)
+    click.echo(
+        f"qkms: {count_of(lines, 'line is', 'lines are')} done; continue with the input after line {lines}",
+        err=True,
+    )
 
 
 @contextmanager

@@ -6,9 +6,12 @@ went wrong.
 
 from collections.abc import Mapping
 
+import click
+
 from qkms.approvals import SETTING
 from qkms.printable import escape_controls
 from qkms_client import errors as e
+from qkms_client.cli.argument_names import KEY_OPTIONS, name_arguments, reword, reword_subject
 
 DONE = 0
 FAILED = 1
@@ -76,13 +79,22 @@ def describe_retry(request_id: str, expected: Mapping[str, str]) -> str:
     return f"run the same command with {' '.join(options)}"
 
 
-def explanation(error: e.QkmsError, retry_advice: str = "") -> str:
+def explanation(error: e.QkmsError, retry_advice: str = "", command: click.Context | None = None) -> str:
     """Explains what happened and what to do next, in a few lines without a stack trace.
 
-    `retry_advice`: how to retry a command for which --request-id does not help.
+    Args:
+        error: What the command ended with.
+        retry_advice: How to retry a command for which --request-id does not help.
+        command: The command that failed. The text then names its arguments in place of the API's fields.
     """
-    lines = [f"qkms: {error}"]
-    lines += [f"  field {v.field}: {v.description}" for v in error.fields if v.description not in error.message]
+    # A profile's fields are the user's own words, and an approver must read the same text as the requester.
+    if isinstance(error, e.ProfileInvalid | e.ApprovalRequired):
+        command = None
+    names = name_arguments(command.command.params, command.params) if command else {}
+    message = reword_subject(error.message, names) if isinstance(error, e.InvalidField) else error.message
+    lines = [f"qkms: {reword(str(error).replace(error.message, message), names)}"]
+    others = [f"{v.field}: {v.description}" for v in error.fields if v.description not in error.message]
+    lines += [f"  {reword(reword_subject(each, names), names)}" for each in others]
     if error.endpoint:
         lines.append(f"  node: {error.endpoint}")
     incident = error.metadata.get("incident")
@@ -94,5 +106,15 @@ def explanation(error: e.QkmsError, retry_advice: str = "") -> str:
         lines.append("  what to do: see docs/operate/approvals.md")
     # No access rule helps a platform identity.
     elif error.advice and error.advice not in error.message and "platform" not in error.metadata:
-        lines.append(f"  what to do: {error.advice}")
+        is_general = message != error.message and error.advice == e.InvalidField.advice
+        advice = "correct that argument, and run the command again" if is_general else error.advice
+        lines.append(f"  what to do: {reword(advice, names)}")
+    if command and (foreign := _list_foreign_options("\n".join(lines), command.command)):
+        lines.append(f"  `qkms keys update` sets {' and '.join(foreign)}")
     return "\n".join(map(escape_controls, lines))
+
+
+def _list_foreign_options(text: str, command: click.Command) -> list[str]:
+    """Returns the options of `qkms keys update` that a reader of the text would look for in the wrong command."""
+    own = {option for param in command.params for option in param.opts}
+    return [option for option in KEY_OPTIONS if option in text and option not in own and "keys update" not in text]

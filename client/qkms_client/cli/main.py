@@ -10,6 +10,14 @@ from qkms_client.cli.failure import EXIT_CODES, exit_code, explanation
 from qkms_client.cli.tasks import COMMANDS, FORMER_NAMES, TASKS
 from qkms_client.errors import QkmsError
 
+_VALUES = """\
+A DURATION is like 90s, 1h30m, 7d, 1y or P30D; a bare number means seconds. The file - is stdin or stdout.
+
+An empty value is refused where it could select more, except in the filters of a listing. So are two values for
+an option that names one thing to act on. Of a repeated setting, such as --timeout, the last value counts.
+
+"""
+
 
 class Qkms(Program):
     """Reports errors with their exit code, and says whether the cluster has changed."""
@@ -18,7 +26,7 @@ class Qkms(Program):
         """See Program."""
         recorded = effects()
         if isinstance(error, QkmsError):
-            return explanation(error, recorded.retry_advice), exit_code(error)
+            return explanation(error, recorded.retry_advice, ctx.meta.get(options.RUNNING)), exit_code(error)
         return explain_interruption(error, recorded)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -29,22 +37,13 @@ class Qkms(Program):
                 formatter.write_dl([(name.ljust(width), each.summary) for name, each in task.commands.items()])
 
 
-@click.group("qkms", cls=Qkms, epilog=EXIT_CODES, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    "qkms", cls=Qkms, epilog=_VALUES + EXIT_CODES, context_settings={"help_option_names": ["-h", "--help"]}
+)
 @click.version_option(package_name="qkms")
 @options.global_options
 def main() -> None:
     """Create, use and manage the keys of a qkms cluster.
-
-    A profile names the nodes and your client certificate: --profile FILE, $QKMS_PROFILE, or
-    ~/.config/qkms/profile.toml. Pods and CI jobs need none: see qkms login --help. --profile, --timeout and
-    --json go before or after the command.
-
-    `qkms docs` shows the pages of the manual that messages cite.
-
-    A DURATION is like 90s, 1h30m, 7d, 1y or P30D; a bare number means seconds. The file - is stdin or stdout.
-
-    An empty value is refused where it could select more, except in the filters of a listing. So are two values for
-    an option that names one thing to act on. Of a repeated setting, such as --timeout, the last value counts.
 
     \b
     Examples:
@@ -53,6 +52,12 @@ def main() -> None:
       echo -n secret | qkms encrypt payments --base64 > secret.b64
       qkms decrypt payments --base64 < secret.b64
       qkms keys rotate payments
+
+    A profile names the nodes and your client certificate: --profile FILE, $QKMS_PROFILE, or
+    ~/.config/qkms/profile.toml. Pods and CI jobs need none: see qkms login --help. --profile, --timeout and
+    --json go before or after the command.
+
+    `qkms docs` shows the pages of the manual that messages cite.
     """
 
 

@@ -29,6 +29,9 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 MAX_UINT32 = 2**32 - 1
 """Largest number that a request can hold, as a version or in seconds (over a century)."""
 
+RUNNING = f"{__name__}.running"
+"""The entry of click's `meta` with the context of the running command, whose arguments an error names."""
+
 GRADES = {"pqc": Grade.PQC, "qkd": Grade.QKD, "qkd+pqc": Grade.QKD_PQC}
 
 
@@ -165,9 +168,11 @@ def common(command: Command) -> Command:
     """Adds --profile, --timeout and --json and passes them as `settings`, also those given before the command."""
 
     def combined(profile: Path | None, timeout: float | None, as_json: bool, **rest: Any) -> Any:
-        if "request_id" not in rest and click.get_current_context().invoked_subcommand is None:
+        running = click.get_current_context()
+        running.meta[RUNNING] = running
+        if "request_id" not in rest and running.invoked_subcommand is None:
             effects().retry_advice = "check what has changed in the cluster before you run the command again"
-        _check_values(click.get_current_context())
+        _check_values(running)
         return command(settings=Settings(profile, timeout, as_json), **rest)
 
     combined.__doc__ = command.__doc__

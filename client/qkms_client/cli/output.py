@@ -6,18 +6,18 @@ enumerations by name, bytes in hexadecimal.
 
 import dataclasses
 import json
-import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
-from itertools import zip_longest
 from typing import Any, TypeAlias
 
 import click
 
-from qkms.cli.tables import UNKNOWN, WIDTH, align, format_table, measure_columns, wrap_value
+from qkms.cli.colours import Marked, Tone, get_tone, paint, print_painted
+from qkms.cli.tables import UNKNOWN, format_table, list_omitted, measure_columns, measure_terminal, wrap_value
 from qkms.cli.times import format_for_stdout
 from qkms.printable import escape_controls
+from qkms_client.cli.tones import STATE_COLUMNS, find_tone
 
 Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
 
@@ -75,7 +75,7 @@ def print_record(fields: Mapping[str, object], *, as_json: bool, err: bool = Fal
 
 def warn(message: str) -> None:
     """Prints a warning on stderr."""
-    print_lines(f"qkms: warning: {message}", err=True)
+    print_painted(f"qkms: {paint('warning', Tone.WARNING, err=True)}: {escape_controls(message)}", err=True)
 
 
 def deleted(as_json: bool, name: str) -> None:
@@ -86,36 +86,38 @@ def deleted(as_json: bool, name: str) -> None:
         click.echo(f"{name} deleted")
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[object]], width: int = WIDTH) -> str:
-    """Formats a table for stdout: headings in capitals, cells left-aligned, `-` for unknown values.
+def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    """Formats a table without colours, as a part of a longer text. See `print_table`."""
+    return format_table([[column.upper() for column in columns], *(list(map(_cell, row)) for row in rows)])
 
-    On a terminal, the last columns that do not fit into `width` follow below their row, as `NAME: value`.
+
+def print_table(
+    columns: Sequence[str], rows: Iterable[Sequence[object]], optional: Sequence[str] = ()
+) -> list[str]:
+    """Prints a table with headings in capitals, `-` for unknown values, and abnormal states in colour.
+
+    A terminal gets as many of the `optional` columns as fit, so name the most important one first. Any other
+    column that does not fit follows below its row, as `NAME: value`. Returns the headings that were left out.
     """
-    return format_table(_build_lines(columns, rows), width)
+    lines: list[Sequence[str]] = [[column.upper() for column in columns]]
+    lines += [[_mark_cell(*pair) for pair in zip(columns, row, strict=True)] for row in rows]
+    headings = [column.upper() for column in optional]
+    print_painted(format_table(lines, headings))
+    return list_omitted(lines, headings)
 
 
-def narrow_table(columns: Sequence[str], rows: Iterable[Sequence[object]], keep: int) -> str:
-    """Like `table`, within WIDTH: drops the last columns down to `keep`, and then wraps the widest ones."""
-    lines = _build_lines(columns, rows)
-    widths = measure_columns(lines)
-    while sum(widths) + 2 * (len(widths) - 1) > WIDTH:
-        if len(widths) > keep:
-            widths.pop()
-        else:
-            widths[widths.index(max(widths))] -= 1
-    wrapped = (map(textwrap.wrap, line, widths) for line in lines)
-    return align([part for line in wrapped for part in zip_longest(*line, fillvalue="")])
-
-
-def field_lines(fields: Iterable[tuple[str, object]]) -> str:
-    """Formats one field per line, with the values aligned and wrapped within WIDTH."""
-    lines = [(f"{name}:", _cell(value)) for name, value in fields]
+def print_fields(fields: Iterable[tuple[str, object]]) -> None:
+    """Prints one field per line, with the values aligned and wrapped within the terminal's width."""
+    lines = [(f"{escape_controls(name)}:", _mark_cell(name, value)) for name, value in fields]
     indent = measure_columns(lines)[0] + 2
-    return "\n".join(part for name, value in lines for part in wrap_value(value, name.ljust(indent)))
+    for name, value in lines:
+        for line in wrap_value(value, name.ljust(indent), measure_terminal()):
+            print_painted(paint(line, value.tone))
 
 
-def _build_lines(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> list[list[str]]:
-    return [[column.upper() for column in columns], *([_cell(value) for value in row] for row in rows)]
+def _mark_cell(column: str, value: object) -> Marked:
+    text = _cell(value)
+    return Marked(text, get_tone(value) or (find_tone(text) if column.lower() in STATE_COLUMNS else None))
 
 
 def _cell(value: object) -> str:

@@ -12,6 +12,7 @@ import click
 
 from qkms.cli.parameters import STREAM
 from qkms.fs import lookup
+from qkms.plurals import count_of
 from qkms_client.age.files import inspect_file
 from qkms_client.age.header import START_BYTES, has_enough_start, looks_sealed
 from qkms_client.age.replacing import TEMPORARY
@@ -84,7 +85,7 @@ def find_sealed_files(paths: Iterable[str]) -> Search:
             if (real := os.path.realpath(path)) not in seen:
                 seen.add(real)
                 _read(path, named, search)
-                progress.report(f"{len(seen)} files searched")
+                progress.report(f"{count_of(len(seen), 'file')} searched")
     return search
 
 

@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 from nicegui import ui
 
+from qkms.plurals import count_of
 from qkms_client.console.audit_search import AuditSearch
 from qkms_client.console.layout import PAGE, listing, page_layout, problem
 from qkms_client.console.live import TICK_S, follow, is_transient
@@ -224,6 +225,6 @@ def _describe(node: str, record: AuditRecord) -> tuple[object, ...]:
         " ".join(filter(None, (record.listener, record.tls_group, record.credential))),
         record.method,
         f"{record.resource} for {record.subject}" if record.subject else record.resource,
-        f"{record.code}, {record.count} times" if record.count else record.code,
+        f"{record.code}, {count_of(record.count, 'time')}" if record.count else record.code,
         f"DAMAGED: {record.damage}" if record.damage else record.request_id,
     )

@@ -11,6 +11,7 @@ from qkms_client.console.layout import heading, listing, page_layout, shown
 from qkms_client.console.live import Live, follow
 from qkms_client.console.monitor import Monitor
 from qkms_client.console.view import View
+from qkms_client.root_path import name_epochs
 from qkms_client.types import HistoryCause, Member, NodeStatus, Role
 from qkms_client.types.roots import RecoveryInfo
 from qkms_client.verdict.checks import describe_duration
@@ -134,10 +135,10 @@ def _list_rates(monitor: Monitor) -> list[tuple[str, ...]]:
 
 def _show_recovery(recovery: RecoveryInfo) -> None:
     if recovery.set_id:
-        epochs = ", ".join(map(str, recovery.epochs)) or "none yet"
+        epochs = name_epochs(recovery.epochs) if recovery.epochs else "no root epoch yet"
         ui.label(
-            f"{recovery.threshold} of {recovery.share_count} shares open the cluster's root epochs "
-            f"({epochs}). Save a backup with: qkms backup save FILE"
+            f"{recovery.threshold} of {recovery.share_count} shares open {epochs}. "
+            "Save a backup with: qkms backup save FILE"
         )
     else:
         ui.label("There is no recovery key. Create one with: qkms recovery init --help")

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from itertools import pairwise
 
+from qkms.plurals import count_of
 from qkms_client.consistency import Consistency
 from qkms_client.errors import HistoryCompacted
 from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
@@ -178,7 +179,7 @@ def _find_gap_at(rules: Rules, node: str, since: datetime, timeout: float | None
         if record.damage:
             return f"has a damaged log of calls: {record.damage}"
         if lost := count_unrecorded(record):
-            return f"could not record {lost} calls"
+            return f"could not record {count_of(lost, 'call')}"
     if length and (yield from _read(rules, node, length, timeout)) is None:
         return "has lost the end of its log of calls"
     return ""

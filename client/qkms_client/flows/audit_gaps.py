@@ -6,6 +6,7 @@ It reads little more than the search did. `audit_coverage` has the stricter proo
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
+from qkms.plurals import count_of
 from qkms.v1 import audit_pb2 as pb
 from qkms_client.codec import decode_access as decode
 from qkms_client.consistency import STALE_OK
@@ -89,7 +90,7 @@ def _list_unrecorded_calls(
         yield from scan.narrow()
     for record in (yield from scan.read_all()):
         if record.time and not record.damage and (lost := count_unrecorded(record)):
-            gaps.append(f"could not record {lost} calls before {_format(record.time)}")
+            gaps.append(f"could not record {count_of(lost, 'call')} before {_format(record.time)}")
     return gaps
 
 

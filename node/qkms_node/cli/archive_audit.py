@@ -7,6 +7,7 @@ import click
 from qkms.cli.parameters import Duration
 from qkms.fs import lookup
 from qkms.fs.permissions import keep_owner
+from qkms.plurals import count_of
 from qkms_node.cli.options import PATH, NodeCommand, config_option, open_layout, read_config
 from qkms_node.cli.unit import become_owner
 from qkms_node.config.node import Config
@@ -65,4 +66,4 @@ def run(config: Config, target: Path, keep_days: float) -> str:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         moved = list(archive_older(config, folder, keep_days))
     size = sum(path.stat().st_size for path in moved)
-    return f"{len(moved)} files moved to {folder}, {size / 1e6:.1f} MB compressed"
+    return f"{count_of(len(moved), 'file')} moved to {folder}, {size / 1e6:.1f} MB compressed"

@@ -5,6 +5,7 @@ from pathlib import Path
 from shlex import quote
 
 from qkms.fs.installation import advise_extra
+from qkms.plurals import pluralise
 from qkms.sites import format_analysis
 from qkms_node.cli.init_steps import Step, explain_algorithm, finish, number_steps, start_nodes
 from qkms_node.setup.bootstrap import OPERATOR, ClusterSpec
@@ -27,7 +28,8 @@ def list_steps(
     `restore`: the arguments of the commands that restore a backup, in place of the first key.
     """
     analysis = analyse_topology(topology)
-    yield f"{folder} has a folder for each of the {len(spec.nodes)} nodes."
+    nodes = pluralise(len(spec.nodes), "the node", f"each of the {len(spec.nodes)} nodes")
+    yield f"{folder} has a folder for {nodes}."
     yield from explain_algorithm(folder, spec, ca)
     yield format_analysis(analysis)
     yield from (f"Note: {note}." for note in _list_notes(path, topology))

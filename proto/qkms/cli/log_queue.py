@@ -18,6 +18,7 @@ from queue import SimpleQueue
 from typing import TextIO, cast
 
 from qkms.cli.priorities import Prioritize, add_priorities, is_journal
+from qkms.plurals import count_of
 
 MAX_BYTES = 8 << 20
 """Limit of all queues of a process together."""
@@ -189,7 +190,8 @@ def queue_output(
 
 def warn_of_dropped(lines: int) -> None:
     """The `report` of a program whose log is plain text."""
-    print(f"qkms: warning: {lines} lines of output were dropped: they could not be written", file=sys.stderr)
+    dropped = count_of(lines, "line of output was dropped: it", "lines of output were dropped: they")
+    print(f"qkms: warning: {dropped} could not be written", file=sys.stderr)
 
 
 def count_dropped() -> int:

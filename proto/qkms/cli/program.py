@@ -12,6 +12,7 @@ from qkms.cli.escaping import escape_streams
 from qkms.cli.exits import INTERRUPTED
 from qkms.cli.lost_values import check_values
 from qkms.cli.parameters import expand_prefixes
+from qkms.cli.verbs import VerbGroup
 
 
 class Program(click.Group):
@@ -91,6 +92,8 @@ def _check_line(
 ) -> None:
     """Applies `check_values` to a command, and to the subcommands that `args` name."""
     ctx = click.Context(command, parent, name, **command.context_settings)
+    if isinstance(command, VerbGroup):
+        args = command.replace_guess(ctx, args)
     rest = check_values(ctx, expand_prefixes(ctx, args) if isinstance(command, ServerCommand) else args, earlier)
     if rest and isinstance(command, click.Group) and (inner := command.get_command(ctx, rest[0])):
         _check_line(ctx, rest[0], inner, rest[1:], earlier)

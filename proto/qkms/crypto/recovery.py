@@ -25,6 +25,7 @@ from qkms.crypto.hkdf import expand
 from qkms.crypto.hybrid_encryption import Purpose
 from qkms.crypto.kem import MLKEM_SEED_BYTES, X25519_BYTES, HybridPrivateKey
 from qkms.errors import InvalidInput, SharesRejected
+from qkms.plurals import count_of, pluralise
 from qkms.redacted import Redacted
 
 SECRET_BYTES = 32
@@ -99,7 +100,8 @@ def join_shares(shares: Sequence[RecoveryShare]) -> RecoveryKey:
             raise SharesRejected(f"two shares of set {first.set_id} contradict each other; one of them is forged")
     if len(by_x) < first.threshold:
         raise SharesRejected(
-            f"{len(by_x)} different shares of set {first.set_id} were given; {first.threshold} are required"
+            f"{count_of(len(by_x), 'share', 'different shares')} of set {first.set_id} "
+            f"{pluralise(len(by_x), 'was', 'were')} given; {first.threshold} are required"
         )
     shared = shamir.combine(by_x)
     secret, tag = shared[:SECRET_BYTES], shared[SECRET_BYTES:]

@@ -9,11 +9,13 @@ import re
 from collections.abc import Iterator
 
 # What a page shows, and what a run may have in its place. The first entry that matches applies.
+# An empty replacement stands for the same noun, in the singular or the plural.
 _VARIABLE = {
     r" ?… ?": r".*",
     r"(?<!\S)/(?:[\w.-]+/)+": r"(?:\S*/)?",
     r"\bnode-\d(?:, node-\d)*": r"node-\d(?:, node-\d)*",
-    r"\bepochs \d+": r"epochs \d+(?:, \d+)*",
+    r"\bepochs? \d+": r"epochs? \d+(?:, \d+)*",
+    r"(?<=\d )(?:later )?(?:key|file|frame|record|call)s?\b": "",
     r"\b(?:leader|follower)\b": r"(?:leader|follower)",
     r"\b[0-9a-fA-F]{8,}\b": r"[0-9a-fA-F]+",
     r"(?<![\d.])0\.\d+\.\d+": r"0\.\d+\.\d+(?:-dev)?",
@@ -53,4 +55,6 @@ def _is_like(shown: dict[str, str], printed: dict[str, str]) -> bool:
 
 
 def _generalize(token: re.Match[str]) -> str:
-    return list(_VARIABLE.values())[token.lastindex - 1] if token.lastindex else re.escape(token[0])
+    if not token.lastindex:
+        return re.escape(token[0])
+    return list(_VARIABLE.values())[token.lastindex - 1] or f"{token[0].removesuffix('s')}s?"

@@ -327,7 +327,7 @@ def test_resuming_with_a_shorter_input_fails(key, qkms, tmp_path, source):
     (tmp_path / "lines").write_bytes(line)
     (tmp_path / "new").write_bytes(2 * line)
     done = qkms(f"rewrap-file {key} {source} --out new --resume", data=line, code=failure.USAGE)
-    assert "has 1 lines, but the output already has 2" in done.stderr
+    assert "has 1 line, but the output already has 2" in done.stderr
     assert (tmp_path / "new").read_bytes() == 2 * line
 
 

@@ -39,6 +39,7 @@ def type_line(line):
 
 async def test_a_key_is_created_rotated_retired_and_imported(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("NO_COLOR", "1")
     monkeypatch.setattr(testing._NamedTextIOWrapper, "isatty", lambda stream: stream.name == "<stdout>")
     (tmp_path / "var").mkdir()
     (tmp_path / "README.md").write_text("a release")

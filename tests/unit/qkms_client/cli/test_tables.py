@@ -1,8 +1,10 @@
-"""Every table fits 100 columns on a terminal and loses nothing. A pipe gets one line per row."""
+"""Every table fits a terminal of the default width and loses nothing. A pipe gets one line per row."""
 
 import re
 import sys
 from collections import Counter
+from contextlib import redirect_stdout
+from io import StringIO
 from pathlib import Path
 from unittest import mock
 
@@ -15,7 +17,7 @@ from hypothesis import strategies as st
 from qkms.cli import tables
 from qkms_client.cli import output
 from qkms_client.cli.main import main
-from qkms_client.cli.output import field_lines, table
+from qkms_client.cli.output import print_fields, table
 from qkms_client.testing.server import OPERATOR, MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.kme.__main__ import main as qkms_kme
@@ -50,7 +52,9 @@ def test_any_table_fits_and_keeps_its_content(rows):
 
 @given(CELLS)
 def test_any_field_fits_and_keeps_its_content(value):
-    shown = field_lines([("key", "x"), ("tenure", value)])
+    with redirect_stdout(StringIO()) as printed:
+        print_fields([("key", "x"), ("tenure", value)])
+    shown = printed.getvalue()
     assert measure(shown) <= 100
     assert count_content(shown) == count_content(value)
 

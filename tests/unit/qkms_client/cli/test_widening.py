@@ -174,7 +174,7 @@ def test_a_pattern_that_restricts_nothing_gets_a_warning(qkms):
 def test_malformed_keys_are_left_to_the_node(qkms, tmp_path, text):
     qkms(STATIC)
     (tmp_path / "new.json").write_text(text)
-    assert "settings.jwks" in qkms("issuer update N --jwks new.json", code=3).stderr
+    assert "INVALID_FIELD: --jwks" in qkms("issuer update N --jwks new.json", code=3).stderr
 
 
 def test_a_weaker_grade_or_qber_limit_is_reported(server, name):

@@ -10,6 +10,7 @@ from uuid import UUID
 import click
 
 from qkms.cli.parameters import Duration
+from qkms.cli.verbs import VerbGroup
 from qkms.durations import describe_duration
 from qkms.fs.text import to_utf8
 from qkms_client.cli import options
@@ -23,14 +24,14 @@ from qkms_client.cli.commands.access.issuer_warnings import (
 )
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Command, FileName, Settings
-from qkms_client.cli.output import deleted, print_json, print_record, table, warn
+from qkms_client.cli.output import deleted, print_json, print_record, print_table, warn
 from qkms_client.cli.widening.issuers import COMPARED, compare_issuer
 from qkms_client.cli.widening.review import report_replay, review, yes_option
 from qkms_client.errors import IssuerNotFound, PermissionDenied
 from qkms_client.types.issuers import Issuer
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def issuer() -> None:
     """Manage the issuers whose tokens let services log in.
@@ -244,7 +245,7 @@ def list_issuers(settings: Settings) -> None:
         print_json(issuers)
         return
     rows = [(each.issuer_id, each.url, each.audience, each.principal) for each in issuers]
-    click.echo(table(("issuer", "url", "audience", "principal"), rows))
+    print_table(("issuer", "url", "audience", "principal"), rows)
 
 
 def _show(settings: Settings, found: Issuer) -> None:

@@ -6,19 +6,20 @@ from uuid import UUID
 import click
 
 from qkms.access_patterns import ACTIONS, KEY_ACTIONS, PAIR_ACTIONS, PARTNER_ACTIONS
+from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.access_warnings import warn_about_context_keys, warn_about_policy
 from qkms_client.cli.commands.access.issuer_warnings import warn_about_administration
 from qkms_client.cli.commands.access.policy_rules import rule_options, rules_of
 from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.options import GRADES, Settings
-from qkms_client.cli.output import deleted, print_json, print_lines, table
+from qkms_client.cli.output import deleted, print_json, print_lines, print_table, table
 from qkms_client.cli.widening.policies import compare_rules, describe_conditions
 from qkms_client.cli.widening.review import report_replay, review, yes_option
 from qkms_client.types.access import Explanation, Policy
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def policy() -> None:
     """Manage access policies.
@@ -120,7 +121,7 @@ def list_actions(settings: Settings) -> None:
     if settings.json:
         print_json([{"action": action, "resource": resource} for action, resource in rows])
     else:
-        click.echo(table(("action", "resource"), rows))
+        print_table(("action", "resource"), rows)
 
 
 @policy.command()
@@ -196,4 +197,4 @@ def _show_policies(settings: Settings, policies: list[Policy], *, single: bool =
         for p in policies
         for number, r in enumerate(p.rules)
     ]
-    click.echo(table(("policy", "rule", "effect", "actions", "keys", "conditions"), rows))
+    print_table(("policy", "rule", "effect", "actions", "keys", "conditions"), rows)

@@ -23,7 +23,7 @@ from qkms_client.cli import options
 from qkms_client.cli.confirmation import confirm, is_interactive
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, table, warn
+from qkms_client.cli.output import print_json, print_lines, print_table, table, warn
 from qkms_client.consistency import Consistency
 from qkms_client.errors import PermissionDenied, QkmsError, RevocationUnsafe
 from qkms_client.profile import Profile
@@ -297,7 +297,7 @@ def revocations(settings: Settings, consistency: Consistency | None) -> None:
         print_json(found)
     else:
         rows = [(r.revoke_time, _describe_selector(r.selector), r.revoked_by, r.reason) for r in found]
-        click.echo(table(("revoked", "covers", "by", "reason"), rows))
+        print_table(("revoked", "covers", "by", "reason"), rows)
 
 
 @click.command()
@@ -324,7 +324,10 @@ def inventory(settings: Settings, principal: str, consistency: Consistency | Non
         for c in found
     ]
     columns = ("principal", "serial", "state", "first issued", "expires", "source", "known since", "issuer")
-    click.echo(table(columns, rows))
+    state = [] if any(each.revocation for each in found) else ["state"]
+    optional = (*state, "serial", "source", "first issued", "known since", "issuer")
+    if (omitted := print_table(columns, rows, optional)) and rows:
+        print_lines(f"qkms: to see {', '.join(omitted)}, add `| cat` or --json", err=True)
 
 
 @click.command()

@@ -6,10 +6,11 @@ from uuid import UUID
 
 import click
 
+from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.access_warnings import warn_about_principals
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import deleted, print_json, table
+from qkms_client.cli.output import deleted, print_json, print_table
 from qkms_client.cli.widening.policies import compare_role
 from qkms_client.cli.widening.review import UNREADABLE, report_replay, review, yes_option
 from qkms_client.types.access import AccessRole, Rule
@@ -35,7 +36,7 @@ policies_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def role() -> None:
     """Manage roles, which assign policies to principals."""
@@ -140,4 +141,4 @@ def _show_roles(settings: Settings, roles: list[AccessRole], *, single: bool = F
         (r.role_id, ",".join(r.principals), ",".join(p.removeprefix("policies/") for p in r.policies))
         for r in roles
     ]
-    click.echo(table(("role", "principals", "policies"), rows))
+    print_table(("role", "principals", "policies"), rows)

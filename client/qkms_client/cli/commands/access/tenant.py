@@ -7,16 +7,17 @@ from uuid import UUID, uuid4
 import click
 
 from qkms.cli.parameters import Duration
+from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.access_warnings import warn_about_context_keys, warn_about_principals
 from qkms_client.cli.options import Command, Settings
-from qkms_client.cli.output import print_json, table, warn
+from qkms_client.cli.output import print_json, print_table, warn
 from qkms_client.cli.widening.limits import compare_tenant
 from qkms_client.cli.widening.review import report_replay, review, yes_option
 from qkms_client.types.access import Grant, Tenant
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def tenant() -> None:
     """Manage tenants and their quotas.
@@ -30,7 +31,7 @@ def tenant() -> None:
     """
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def grant() -> None:
     """Delegate your permissions on keys to another principal.
@@ -214,7 +215,7 @@ def _show_tenants(settings: Settings, tenants: list[Tenant], *, single: bool = F
         )
         for t in tenants
     ]
-    click.echo(table(("tenant", "keys", "versions", "sessions", "principals"), rows))
+    print_table(("tenant", "keys", "versions", "sessions", "principals"), rows)
 
 
 def _show_quotas(settings: Settings, tenant: Tenant) -> None:
@@ -226,7 +227,7 @@ def _show_quotas(settings: Settings, tenant: Tenant) -> None:
         return
     limits = [limit or "no limit" for limit in (tenant.max_keys, tenant.max_versions, tenant.max_sessions)]
     row = (tenant.tenant_id, *limits, ",".join(tenant.principals))
-    click.echo(table(("tenant", "max keys", "max versions", "max sessions", "principals"), [row]))
+    print_table(("tenant", "max keys", "max versions", "max sessions", "principals"), [row])
 
 
 def _used(used: int, limit: int) -> str:
@@ -254,7 +255,7 @@ def _show_grants(settings: Settings, grants: list[Grant], *, single: bool = Fals
         for g in grants
     ]
     columns = ("grant", "grantor", "grantee", "actions", "keys", "expires")
-    click.echo(table((*columns, "approver") if has_approvers else columns, rows))
+    print_table((*columns, "approver") if has_approvers else columns, rows)
 
 
 def _done(settings: Settings, what: str, name: str) -> None:

@@ -6,16 +6,17 @@ from uuid import UUID
 import click
 
 from qkms.cli.parameters import Duration
+from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, table
+from qkms_client.cli.output import print_json, print_table
 from qkms_client.types.access import AccessToken
 
 DAY_S = 86_400
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def token() -> None:
     """Manage access tokens.
@@ -99,4 +100,4 @@ def _show(settings: Settings, tokens: list[AccessToken]) -> None:
     rows = [
         (t.name.removeprefix("tokens/"), t.principal, t.issuer, t.expire_time, t.max_expire_time) for t in tokens
     ]
-    click.echo(table(("token", "principal", "created by", "expires", "renewable until"), rows))
+    print_table(("token", "principal", "created by", "expires", "renewable until"), rows)

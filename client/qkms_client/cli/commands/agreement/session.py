@@ -6,6 +6,7 @@ from uuid import UUID
 import click
 
 from qkms.cli.parameters import STREAM, Duration
+from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.options import GRADES, Settings
 from qkms_client.cli.output import print_json, print_record, warn
@@ -32,7 +33,7 @@ REQUIRE_AUTHENTICATION = click.option(
 )
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def session() -> None:
     """Establish a session key with another service.

@@ -8,8 +8,10 @@ from pathlib import Path
 import click
 
 from qkms.cli.parameters import STREAM, DiskPath, describe_input
+from qkms.cli.verbs import VerbGroup
 from qkms.fs.passphrases import parse_passphrase
 from qkms.pki.backup_signature import locate_signature
+from qkms.plurals import count_of
 from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret
 from qkms_client.cli.commands.backups.backup_check import check as check_command
@@ -24,7 +26,7 @@ from qkms_client.formats.backup_file import verify as verify_file
 from qkms_client.types.roots import BackupInfo
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def backup() -> None:
     """Save, check, verify and restore encrypted backups.
@@ -103,7 +105,7 @@ def save(
     if signature_file is not None or not to_stdout:
         path = signature_file or locate_signature(Path(file))
         _finish_signature(path, signature.getvalue(), info, is_written=signature_file is not None)
-    summary = f"{info.key_count} keys at revision {info.revision}, {size} bytes"
+    summary = f"{count_of(info.key_count, 'key')} at revision {info.revision}, {size} bytes"
     _show(settings, info, f"{'stdout' if to_stdout else file}: {summary}", err=to_stdout)
 
 
@@ -142,8 +144,8 @@ def verify(settings: Settings, file: str, passphrase_file: str | None, share_fil
     _show(
         settings,
         info,
-        f"{describe_input(file)}: intact; {info.key_count} keys of cluster {info.cluster_id} "
-        f"at revision {info.revision}, {check.records} records in {check.size} bytes",
+        f"{describe_input(file)}: intact; {count_of(info.key_count, 'key')} of cluster {info.cluster_id} "
+        f"at revision {info.revision}, {count_of(check.records, 'record')} in {check.size} bytes",
     )
 
 

@@ -15,6 +15,7 @@ from qkms.errors import BackupRejected
 from qkms.fs import lookup
 from qkms.fs.pem import PemSource, read_pem
 from qkms.pki.backup_signature import read_signature, verify_content, verify_signer
+from qkms.plurals import count_of
 from qkms_client.cli import options
 from qkms_client.cli.backup_choice import advise_access, describe_rivals, find_segments, find_signature
 from qkms_client.cli.commands.backups.folder_report import CheckedHistory, describe_history, judge_history
@@ -221,6 +222,6 @@ def _describe(result: Checked) -> str:
     signed = f"signed by {result.signer}" if result.signer else "signer not verified"
     key = f"recovery set {info.recovery_set_id}" if info.recovery_set_id else "a passphrase"
     return (
-        f"{result.file}: intact, {signed}; {info.key_count} keys of cluster {info.cluster_id} "
+        f"{result.file}: intact, {signed}; {count_of(info.key_count, 'key')} of cluster {info.cluster_id} "
         f"on {info.create_time:%Y-%m-%d %H:%M} UTC, encrypted to {key}"
     )

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from qkms.fs.places import place_audit_copy
 from qkms.fs.segment_files import FOLDER, list_paths
+from qkms.plurals import count_of
 from qkms_client.formats.inventory import Inventory, Reach, StoredHistory
 from qkms_client.formats.segments import format_time
 from qkms_client.types.enums import HistoryCause
@@ -99,11 +100,11 @@ def describe_history(history: CheckedHistory) -> Iterator[str]:
     yield f"history {history.id} of cluster {history.cluster_id}: {state}"
     fields = {"began": _describe_start(history), "backups": str(history.backups)}
     if history.branch:
-        fields["branch"] = f"{history.branch}, with {len(history.own_files)} files of its own"
+        fields["branch"] = f"{history.branch}, with {count_of(len(history.own_files), 'file')} of its own"
     if history.backup is not None:
         fields["restore from"] = history.backup
         fields["reaches"] = (
-            f"{format_time(history.end_time)}, revision {history.revision}, {history.key_count} keys"
+            f"{format_time(history.end_time)}, revision {history.revision}, {count_of(history.key_count, 'key')}"
         )
     if history.problem:
         fields["FAILED" if history.is_current else "incomplete"] = history.problem

@@ -10,6 +10,7 @@ import click
 from qkms.cli.parameters import STREAM, DiskPath
 from qkms.cli.times import TimeType
 from qkms.fs import lookup
+from qkms.plurals import count_of
 from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_choice import (
     branch_option,
@@ -178,7 +179,10 @@ def _show(settings: Settings, outcome: RestoreReport | RestoreResult) -> None:
         print_json(outcome)
     else:
         if isinstance(outcome, RestoreResult):
-            verdict = f"{outcome.key_count} keys restored through {outcome.node_id}; see qkms status for the root"
+            verdict = (
+                f"{count_of(outcome.key_count, 'key')} restored through {outcome.node_id}; "
+                "see qkms status for the root"
+            )
         elif outcome.refusal:
             verdict = f"dry run: this cluster would refuse the restore: {outcome.refusal_code}: {outcome.refusal}"
         else:

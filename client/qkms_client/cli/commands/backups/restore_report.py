@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 from qkms.cli.times import format_for_stdout
 from qkms.durations import describe_duration
+from qkms.plurals import count_of
 from qkms_client.types.restore import LaterRecord, RestoreDifference, RestoreFinding, RestoreReport
 
 _ORDER = ("keys", "policies", "roles", "tenants", "issuers", "grants", "tokens", "revocations")
@@ -21,10 +22,10 @@ def describe_report(report: RestoreReport) -> Iterator[str]:
     end = _format_time(audit.end_time) if audit else merged
     fields = {
         "backup": f"{age} old; cluster {report.cluster_id} at revision {report.revision}, {made}",
-        "segments": f"{segments.frames} frames, up to revision {segments.revision}, {merged}"
+        "segments": f"{count_of(segments.frames, 'frame')}, up to revision {segments.revision}, {merged}"
         if segments
         else "none",
-        "audit log": f"{audit.records} later records, up to {end}, head {audit.head.hex()[:12]}"
+        "audit log": f"{count_of(audit.records, 'later record')}, up to {end}, head {audit.head.hex()[:12]}"
         if audit
         else "none",
         "comes back": _format_counts(report.restored, _ORDER),

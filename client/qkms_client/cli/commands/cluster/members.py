@@ -7,13 +7,14 @@ from uuid import UUID
 
 import click
 
+from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.cluster import invitations, removal_risks
 from qkms_client.cli.commands.cluster.join_steps import list_join_steps
 from qkms_client.cli.commands.cluster.replace import replace
 from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, table, warn
+from qkms_client.cli.output import print_json, print_lines, print_table, warn
 from qkms_client.cli.waiting import wait_for
 from qkms_client.errors import MemberNotReady, PermissionDenied
 from qkms_client.replacement import SIGNING, describe_retired_signer
@@ -80,7 +81,7 @@ def _has_role(seen: dict[str, Member], node_id: str, *roles: MemberRole) -> bool
     return node_id in seen and seen[node_id].acting_role in set(roles) - {MemberRole.UNSPECIFIED}
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def cluster() -> None:
     """Show, add, promote, replace and remove members.
@@ -109,6 +110,7 @@ def members(settings: Settings, node: str | None) -> None:
 
     link: protection of the Raft traffic between the responding node and the member: TLS, or QKD keys in TLS.
     root: whether the member holds the active root; a witness never does.
+    A narrow terminal may leave out the addresses.
     """
     with settings.client() as client:
         found = client.list_members(node)
@@ -118,7 +120,8 @@ def members(settings: Settings, node: str | None) -> None:
     columns = ("node", "role", "acting", "connected", "link", "behind", "root", "rpc", "raft")
     site = ["site"] if any(member.site for member in found) else []
     rows = [(*_row(member, found), *([member.site] if site else []), member.trouble) for member in found]
-    click.echo(table((*columns, *site, "trouble"), rows))
+    optional = () if any(member.trouble for member in found) else ("rpc", "raft")
+    print_table((*columns, *site, "trouble"), rows, optional)
 
 
 @cluster.command()

@@ -20,7 +20,7 @@ from qkms_client.cli.holders import (
     warn_out_of_reach,
 )
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import plain, print_json, table, warn
+from qkms_client.cli.output import plain, print_json, print_table, warn
 from qkms_client.errors import OutcomeUnknown, QkmsError, SealUnusable, UnsealRejected
 from qkms_client.sync.client import Client
 from qkms_client.types import SealStatus
@@ -193,7 +193,7 @@ def _show(settings: Settings, responses: dict[str, Response]) -> None:
             (node, None, None, a) if isinstance(a, QkmsError) else (node, a.mode, _word(a), a.reason)
             for node, a in responses.items()
         ]
-        click.echo(table(("node", "mode", "state", "note"), rows))
+        print_table(("node", "mode", "state", "note"), rows)
     if failures:
         raise click.exceptions.Exit(exit_code(failures[0]))
 

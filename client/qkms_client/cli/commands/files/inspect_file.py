@@ -7,7 +7,7 @@ import click
 from qkms_client.cli import options
 from qkms_client.cli.failure import SOME_FAILED
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import plain_fields, print_json, table
+from qkms_client.cli.output import plain_fields, print_json, print_table
 from qkms_client.cli.sealed_files import Found, find_sealed_files
 
 
@@ -36,9 +36,9 @@ def inspect_file(settings: Settings, sources: tuple[str, ...], listed: bool) -> 
         print_json({"versions": versions, "files": files, **rest})
     else:
         if listed:
-            click.echo(table(("file", "key", "version", "other recipients"), _list_rows(search.found)))
+            print_table(("file", "key", "version", "other recipients"), _list_rows(search.found))
         else:
-            click.echo(table(("key", "version", "files"), rows))
+            print_table(("key", "version", "files"), rows)
         click.echo(
             f"files: {len(search.found)} sealed, {search.ignored} not, {len(search.failures)} failed", err=True
         )

@@ -13,6 +13,7 @@ import click
 
 from qkms.cli.parameters import STREAM, describe_input
 from qkms.fs import lookup
+from qkms.plurals import count_of
 from qkms_client.age.header import looks_sealed
 from qkms_client.cli import options
 from qkms_client.cli.batch_lines import read_lines
@@ -147,7 +148,9 @@ def _rewrap_lines(
     if settings.json:
         print_json({"total": total, "done": done, "changed": changed}, err=target == STREAM)
     else:
-        click.echo(f"{done} of {total} ciphertexts, {changed} re-encrypted with the primary version", err=True)
+        click.echo(
+            f"{done} of {count_of(total, 'ciphertext')}, {changed} re-encrypted with the primary version", err=True
+        )
 
 
 def ciphertexts(file: BinaryIO, source: str) -> Iterator[bytes]:
@@ -166,7 +169,7 @@ def _refuse_shortening(source: str, target: str, lines: int) -> None:
     with suppress(FileNotFoundError), Path(target).open("rb") as file:
         if (earlier := _count_lines(file) or 0) > lines:
             raise click.UsageError(
-                f"{describe_input(source)} has {lines} lines, but the output already has {earlier}; "
+                f"{describe_input(source)} has {count_of(lines, 'line')}, but the output already has {earlier}; "
                 "--resume needs the same input as the earlier run"
             )
 

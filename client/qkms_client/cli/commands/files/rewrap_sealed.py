@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, BinaryIO, cast
 import click
 
 from qkms.cli.parameters import STREAM
+from qkms.plurals import count_of
 from qkms_client.cli.failure import SOME_FAILED
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain_fields, print_json, print_lines, warn
@@ -140,7 +141,7 @@ class SealedRewrap:
     def _count(self, size: int) -> None:
         self._copied += size
         finished = len(self._results) + len(self._search.failures)
-        self._progress.report(f"{finished} of {self._total} files, {self._copied // _MIB} MiB copied")
+        self._progress.report(f"{finished} of {count_of(self._total, 'file')}, {self._copied // _MIB} MiB copied")
 
     @staticmethod
     def _warn_of_links(links: Mapping[str, int]) -> None:
@@ -159,7 +160,9 @@ class SealedRewrap:
             links = self._search.links
             print_json({**counts, "files": files, "links_not_followed": links, "failed": failures}, err=err)
             return
-        parts = [f"{done} of {self._total} files: {changed} rewrapped, {done - changed} already current"]
+        parts = [
+            f"{done} of {count_of(self._total, 'file')}: {changed} rewrapped, {done - changed} already current"
+        ]
         parts += [f"{len(failures)} failed"] if failures else []
         parts += [f"{ignored} not sealed under {key_name(self.key)}"] if ignored else []
         print_lines("; ".join(parts), err=True)

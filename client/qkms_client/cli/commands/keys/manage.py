@@ -8,6 +8,7 @@ from uuid import UUID
 import click
 
 from qkms.cli.parameters import DiskPath, Duration
+from qkms.cli.verbs import VerbGroup
 from qkms.fs import lookup
 from qkms.fs.bounded import read_file
 from qkms_client.cli import options
@@ -32,7 +33,7 @@ _wide = click.option(
 )
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def keys() -> None:
     """Create, show, rotate and watch keys.

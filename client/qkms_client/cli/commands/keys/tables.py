@@ -3,13 +3,11 @@
 from dataclasses import astuple
 from datetime import UTC, datetime
 
-import click
-
 from qkms.cli.tables import is_terminal
 from qkms.cli.times import format_for_stdout
 from qkms.durations import describe_duration
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import field_lines, narrow_table, print_json, print_lines, table
+from qkms_client.cli.output import print_fields, print_json, print_lines, print_table
 from qkms_client.key_facts import describe_state, is_fixed, list_facts, name_deletion
 from qkms_client.types import Grade, Key, KeyEvent, KeyVersion, VersionFormat, VersionState
 
@@ -19,14 +17,14 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False, wide
     if settings.json:
         print_json(keys[0] if single else keys)
     elif wide or not is_terminal():
-        click.echo(_format_wide(keys, with_protection=wide))
+        _print_wide(keys, with_protection=wide)
     elif single:
         [key] = keys
         labels = [("label", f"{name}={value}") for name, value in sorted(key.labels.items())]
-        click.echo(field_lines([("key", key.key_id), *list_facts(key).items(), *labels]))
+        print_fields([("key", key.key_id), *list_facts(key).items(), *labels])
     else:
         columns = ("key", "algorithm", "state", "primary", "deletion", "rotates")
-        click.echo(narrow_table(columns, map(_summarize, keys), keep=3))
+        print_table(columns, map(_summarize, keys), optional=columns[3:])
 
 
 def _summarize(key: Key) -> tuple[object, ...]:
@@ -40,7 +38,7 @@ def _list_protection(key: Key) -> tuple[object, ...]:
     return *(each or None for each in properties), key.kmip and key.kmip.state
 
 
-def _format_wide(keys: list[Key], *, with_protection: bool) -> str:
+def _print_wide(keys: list[Key], *, with_protection: bool) -> None:
     rows = [
         (
             k.key_id,
@@ -86,7 +84,7 @@ def _format_wide(keys: list[Key], *, with_protection: bool) -> str:
         "labels",
         *(("deletion", "rotation", "export", "encryption", "KMIP state") if with_protection else ()),
     )
-    return table(columns, rows)
+    print_table(columns, rows)
 
 
 def _labels(key: Key) -> str:
@@ -102,7 +100,7 @@ def show_versions(
         return
     if is_terminal() and not wide:
         short = [(v.version, v.state.name, v.grade, v.root_epoch, v.create_time, _note_all(v)) for v in versions]
-        click.echo(narrow_table(("version", "state", "grade", "root epoch", "created", "note"), short, keep=6))
+        print_table(("version", "state", "grade", "root epoch", "created", "note"), short)
         return
     rows = [
         (
@@ -119,7 +117,7 @@ def show_versions(
         for v in versions
     ]
     columns = ("version", "state", "grade", "root epoch", "relayed", "QBER", "created", "destroyed", "note")
-    click.echo(table(columns, rows))
+    print_table(columns, rows)
 
 
 def format_qber(qber: float) -> str | None:

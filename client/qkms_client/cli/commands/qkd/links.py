@@ -7,13 +7,14 @@ import click
 
 from qkms.cli.parameters import Duration
 from qkms.cli.tables import is_terminal
+from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.command_client import CommandClient
-from qkms_client.cli.commands.qkd.links_watch import format_rate, watch_links
+from qkms_client.cli.commands.qkd.links_watch import format_rate, mark_alarms, watch_links
 from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.holders import drop_unreachable
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, table, warn
+from qkms_client.cli.output import print_json, print_lines, print_table, warn
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Link, LinkAlarm, LinkState
@@ -26,13 +27,13 @@ COLUMNS = ("node", "peer", "kme", "state", *FIGURES, "alarms")
 node_option = options.shared_option("--node", help="Only the links of this node. Default: all nodes.")
 
 
-@click.group(invoke_without_command=True)
+@click.group(cls=VerbGroup, invoke_without_command=True)
 @node_option
 @options.common
 def links(settings: Settings, node: str | None) -> None:
     """Show the state of the quantum links.
 
-    In a pipe, rates are in bit/s, and "skr" has the heading "bit/s".
+    A narrow terminal leaves out some figures. In a pipe, rates are in bit/s, and "skr" has the heading "bit/s".
     "skr" is the secret key rate of the KME, "eskr" the rate at which keys reach the
     store, and "drawn" the consumption by the node; none of them counts what other nodes and encryptors take
     from the same store. USABLE means that the KME offers keys, but reports no state. Nodes that do not respond
@@ -46,7 +47,7 @@ def links(settings: Settings, node: str | None) -> None:
         print_json(found)
     else:
         columns = ["skr" if each == "bit/s" and is_terminal() else each for each in COLUMNS]
-        click.echo(table(columns, map(_row, found)))
+        print_table(columns, map(_row, found), optional=("stored", "baseline", "drawn", "eskr"))
         for link in found:
             if link.error:
                 print_lines(f"{link.node_id} to {link.peer_node_id}: {link.error}")
@@ -89,7 +90,7 @@ def show_alarms(settings: Settings, node: str | None, history: bool) -> None:
         print_json(found)
     elif found or history:
         columns = ("since" if not history else "time", "node", "peer", "kme", "alarm", "severity", "cause")
-        click.echo(table(columns, [_alarm_row(alarm, history) for alarm in found]))
+        print_table(columns, [_alarm_row(alarm, history) for alarm in found])
     elif is_partial:
         print_lines(f"no alarm is active at {', '.join(answered)}; those of other members are unknown")
     elif responded:
@@ -199,7 +200,7 @@ def _row(link: Link) -> tuple[object, ...]:
         link.stored_key_count,
         f"{link.fill:.0%}" if link.fill is not None else None,
         link.expected_exhaustion_time,
-        ", ".join(_alarm(alarm, named=bool(link.kmes)) for alarm in link.alarms),
+        mark_alarms(", ".join(_alarm(alarm, named=bool(link.kmes)) for alarm in link.alarms), link),
     )
 
 

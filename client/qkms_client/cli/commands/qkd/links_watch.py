@@ -10,9 +10,11 @@ from collections.abc import Callable, Sequence
 
 import click
 
+from qkms.cli.colours import Marked
 from qkms.cli.escaping import bypass_escaping
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, table
+from qkms_client.cli.output import print_json, print_lines, print_table
+from qkms_client.cli.tones import find_tone
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Link
@@ -39,7 +41,8 @@ def watch_links(
             for link in found:
                 _curve(client, curves, link).append((link.qber, link.skr, link.fill))
             rows = [_row(link, curves[link.node_id, link.peer_node_id]) for link in found]
-            click.echo(HOME_AND_CLEAR + table(COLUMNS, rows), file=bypass_escaping(sys.stdout))
+            bypass_escaping(sys.stdout).write(HOME_AND_CLEAR)
+            print_table(COLUMNS, rows)
         else:
             for link in found:
                 print_json(link) if settings.json else click.echo(_line(link))
@@ -90,8 +93,13 @@ def _row(link: Link, curve: deque[_Point]) -> tuple[object, ...]:
         sparkline(rates, 0.0, max_rate),
         f"{link.fill:.0%}" if link.fill is not None else None,
         sparkline(fills, 0.0, 1.0),
-        _alarms(link),
+        mark_alarms(_alarms(link), link),
     )
+
+
+def mark_alarms(text: str, link: Link) -> Marked:
+    """Gives the list of a link's alarms the colour of the most severe one."""
+    return Marked(text, find_tone(max(alarm.severity for alarm in link.alarms).name) if link.alarms else None)
 
 
 def format_rate(bps: float | None) -> str | None:

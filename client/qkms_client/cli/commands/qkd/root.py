@@ -5,6 +5,7 @@ from uuid import UUID
 
 import click
 
+from qkms.cli.verbs import VerbGroup
 from qkms_client import root_path
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.tables import format_qber
@@ -12,7 +13,7 @@ from qkms_client.cli.commands.qkd.sites.changing import change_topology, read_la
 from qkms_client.cli.commands.qkd.sites.edits import Edit
 from qkms_client.cli.commands.qkd.sites.tables import describe_policy
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import Json, plain, plain_fields, print_json, print_lines, table, warn
+from qkms_client.cli.output import Json, plain, plain_fields, print_json, print_lines, print_table, warn
 from qkms_client.cli.waiting import wait_for
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
@@ -22,7 +23,7 @@ LEADER_S = 2.0
 """How long `show` waits for the leader, once another node has responded."""
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @options.global_options
 def root() -> None:
     """Show and rotate the root that wraps all keys."""
@@ -98,10 +99,10 @@ def show(settings: Settings, node: str | None) -> None:
             warn(attempt)
         return
     columns = ("epoch", "state", "grade", "versions", "sessions", "SAE keys", "recoverable", "QBER", "relays")
-    click.echo(table(columns, map(_use_row, status.epoch_uses)))
+    print_table(columns, map(_use_row, status.epoch_uses))
     print_lines("", root_path.describe_path(active) if active else attempt)
     if active and active.path:
-        click.echo(table(root_path.COLUMNS, map(root_path.describe_hop, active.path)))
+        print_table(root_path.COLUMNS, map(root_path.describe_hop, active.path))
         click.echo(root_path.LEGEND)
     if waiting:
         print_lines("", waiting)

@@ -72,7 +72,8 @@ def test_a_terminal_gets_fields_and_narrow_lists_and_a_pipe_the_whole_table(
     assert (heading.split()[-1], row.split()[-1]) == ("LABELS", "team=billing")
     assert shown(qkms("get", key, "--json"))["protection"]["deletion"] == "LOCKED"
 
-    monkeypatch.setattr("qkms_client.cli.commands.keys.tables.is_terminal", lambda: True)
+    for module in ("qkms.cli.tables", "qkms_client.cli.commands.keys.tables"):
+        monkeypatch.setattr(f"{module}.is_terminal", lambda: True)
     fields = {
         name: value.strip() for name, _, value in (x.partition(":") for x in qkms("get", key).stdout.splitlines())
     }
@@ -82,7 +83,7 @@ def test_a_terminal_gets_fields_and_narrow_lists_and_a_pipe_the_whole_table(
     versions = qkms("versions", key).stdout
     assert max(map(len, (keys + versions).splitlines())) <= 100
     assert (keys.count("x"), versions.count("lost")) == (200, 40)
-    assert reason in qkms("versions", key, "--wide").stdout
+    assert reason in " ".join(qkms("versions", key, "--wide").stdout.split())
 
 
 def test_a_staged_version_is_activated_or_aborted(qkms: Run, key: str) -> None:

@@ -24,13 +24,13 @@ def test_shares_are_shown_once_and_verified_from_files_or_stdin(qkms: Line, tmp_
     while not known["epochs"]:
         known = json.loads(qkms("recovery", "show", "--json").stdout)
 
-    assert qkms("recovery", "verify", data="\n".join(shares[:2])).stdout == "the shares open root epochs 1\n"
+    assert qkms("recovery", "verify", data="\n".join(shares[:2])).stdout == "the shares open root epoch 1\n"
     (tmp_path / "one").write_text(f"# of three\n{shares[2].upper()}\n")
     (tmp_path / "two").write_text(shares[0])
     files = ["--share-file", str(tmp_path / "one"), "--share-file", str(tmp_path / "two")]
-    assert qkms("recovery", "open", *files).stdout == "memory-1 holds root epochs 1\n"
+    assert qkms("recovery", "open", *files).stdout == "memory-1 holds root epoch 1\n"
     for data, told in (
-        (shares[0], "1 different shares"),
+        (shares[0], "1 share of"),
         (shares[0] + "\n" + shares[1][:-2] + "77", "share number 2"),
         ("nothing here", "no recovery share"),
     ):
@@ -52,10 +52,10 @@ def test_a_backup_is_saved_verified_and_not_restored_over_keys(qkms: Line, tmp_p
     assert "no recovery key" in qkms("backup", "save", str(file), code=failure.USAGE).stderr
     assert not file.exists(), "a failed backup leaves no files"
     given = ("--passphrase-file", str(secret))
-    assert "1 keys" in qkms("backup", "save", str(file), *given).stdout
+    assert "1 key " in qkms("backup", "save", str(file), *given).stdout
     assert file.stat().st_mode & 0o777 == 0o600
     assert "already exists" in qkms("backup", "save", str(file), *given, code=failure.USAGE).stderr
-    assert "intact; 1 keys" in qkms("backup", "verify", str(file), *given).stdout
+    assert "intact; 1 key " in qkms("backup", "verify", str(file), *given).stdout
     assert "CLUSTER_NOT_EMPTY" in qkms("backup", "restore", str(file), *given, code=failure.REFUSED).stderr
     assert (
         "PASSPHRASE" not in qkms("backup", "verify", str(file), "--passphrase-file", "-", data=PASSPHRASE).output

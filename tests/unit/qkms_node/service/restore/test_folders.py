@@ -234,7 +234,7 @@ async def test_a_rehearsal_is_told_from_a_restore_even_if_production_is_idle(sit
         await until(lambda: set(site.list()) - before)
         await site.wait_for_passes()
     [alive] = set(site.list()) - before
-    with pytest.raises(click.UsageError, match=f"{alive.name}.* 1 keys.*{rehearsed.name}.* 2 keys"):
+    with pytest.raises(click.UsageError, match=f"{alive.name}.* 1 key.*{rehearsed.name}.* 2 keys"):
         choose_backup(site.folder, None)
     assert "a restore will ask which" in check(site.folder).stderr
 

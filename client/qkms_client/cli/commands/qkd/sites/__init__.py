@@ -4,6 +4,7 @@ from uuid import UUID
 
 import click
 
+from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.qkd.sites import edits
 from qkms_client.cli.commands.qkd.sites.changing import change_topology, read_layout, yes_option
@@ -14,7 +15,7 @@ from qkms_client.cli.output import plain_fields, print_json
 from qkms_client.consistency import Consistency
 
 
-@click.group(invoke_without_command=True)
+@click.group(cls=VerbGroup, invoke_without_command=True)
 @options.consistency
 @options.common
 def sites(settings: Settings, consistency: Consistency | None) -> None:

@@ -1,0 +1,131 @@
+"""What a person sees in a real pseudo-terminal, and what a script gets instead."""
+
+import os
+import pty
+import termios
+import tty
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import redirect_stdout, suppress
+
+import click
+import pytest
+
+from one_node.operator_commands import qkms as qkms
+from one_node.operator_commands import server as server
+from qkms.cli.escaping import escape_streams
+from qkms_client.cli.commands.cluster import status
+from qkms_client.cli.main import main
+from qkms_client.cli.output import print_fields, print_table
+from qkms_client.verdict.judge import judge
+from qkms_dev.cluster.waits import NotYet, wait_for
+from sdk_rigs.statuses import NOW
+from sdk_rigs.verdicts import CALLER, at, three
+
+HOSTILE = "\x1b[32mOK\nforged"
+ESCAPED = "\\u001b[32mOK\\nforged"
+
+
+@pytest.fixture(autouse=True)
+def colour_terminal(monkeypatch):
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.delenv("NO_COLOR", raising=False)
+
+
+def read_all(descriptor):
+    content = b""
+    with suppress(OSError):  # how a terminal reports that its other end is closed
+        while part := os.read(descriptor, 4096):
+            content += part
+    os.close(descriptor)
+    return content.decode()
+
+
+def show(width, function, *arguments, **named):
+    ours, theirs = pty.openpty()
+    tty.setraw(theirs)
+    termios.tcsetwinsize(theirs, (24, width))
+    with ThreadPoolExecutor() as pool:
+        screen = pool.submit(read_all, ours)
+        with os.fdopen(theirs, "w", encoding="utf-8") as terminal, redirect_stdout(terminal):
+            function(*arguments, **named)
+        return screen.result()
+
+
+@escape_streams()
+def print_status(responses):
+    status._print_text(judge(responses, NOW, CALLER), responses)
+
+
+def list_rows(screen):
+    return [line.split() for line in click.unstyle(screen).split("\n\n")[1].splitlines()]
+
+
+@pytest.mark.parametrize("width", [60, 80, 100])
+def test_status_has_one_line_for_each_node_and_loses_no_note(width):
+    responses = at("n1", three("up", "up", "down"), seeding="the next root waits " * 8)
+    screen = click.unstyle(show(width, print_status, responses))
+    heading, *rows = list_rows(screen)
+    assert [row[0] for row in rows] == ["n1", "n2", "n3"]
+    assert (heading[-2:], rows[2][-1]) == (["SITE", "NOTE"], "down")
+    assert max(map(len, screen.splitlines())) <= width
+    assert screen.count("waits") == 8
+    assert f"n3: {responses['n3'].reason}" in screen
+
+
+@pytest.mark.parametrize("width", [0, 120])
+def test_a_wide_terminal_and_one_without_a_size_get_the_table_of_a_pipe(capsys, width):
+    print_status(three())
+    assert list_rows(show(width, print_status, three())) == list_rows(capsys.readouterr().out)
+
+
+def test_a_pipe_gets_every_column_and_whole_notes_without_colour(capsys):
+    responses = three("up", "up", "down")
+    print_status(responses)
+    piped = capsys.readouterr().out
+    assert " ".join(list_rows(piped)[0]) == "NODE VERSION ROLE TERM REVISION DIGEST ROOT GRADE KEYS SITE NOTE"
+    assert f"  down; {responses['n3']}\n" in piped
+    assert "[0m" not in piped
+
+
+@pytest.mark.parametrize(("variable", "value"), [("NO_COLOR", "1"), ("TERM", "dumb")])
+def test_colour_only_repeats_the_words(monkeypatch, variable, value):
+    responses = three("up", "down", "down")
+    coloured = show(80, print_status, responses)
+    for word in ("CRITICAL", "critical", "down"):
+        assert click.style(word, fg="red") in coloured
+    assert show(80, print_status, three()).startswith(click.style("OK", fg="green"))
+    monkeypatch.setenv(variable, value)
+    assert show(80, print_status, responses) == click.unstyle(coloured)
+
+
+def test_only_an_abnormal_state_is_coloured_and_not_a_name_like_it():
+    screen = show(80, print_table, ("key", "state", "n"), [("down", "ACTIVE", 1), ("b", "COMPROMISED", 2)])
+    assert screen.splitlines()[1:] == ["down  ACTIVE       1", f"b     {click.style('COMPROMISED', fg='red')}  2"]
+
+
+def test_the_text_of_users_stays_escaped():
+    assert ESCAPED in show(80, print_table, ("key", "state"), [(HOSTILE, "DISABLED")])
+    assert ESCAPED in show(80, print_fields, [("label", HOSTILE)])
+    assert ESCAPED in show(80, print_status, at("n1", three(), seeding=HOSTILE))
+
+
+def test_a_command_is_never_wrapped():
+    command = f"qkms cert renew {'a/' * 40}node.pem --ca example/ca"
+    screen = show(80, status._print_wrapped, f"  what to do: Run {command} (docs/README.md)")
+    assert screen == f"  what to do: Run\n    {command}\n    (docs/README.md)\n"
+
+
+@pytest.mark.node
+def test_the_inventory_shows_when_a_certificate_ends(qkms, tmp_path, capsys):
+    def read_inventory():
+        if "operator" not in (text := qkms("cert", "inventory").stdout):
+            raise NotYet(text)
+        return text
+
+    piped = wait_for("the operator's certificate", read_inventory, 10)
+    line = ["cert", "inventory", "--profile", str(tmp_path / "profile.toml")]
+    heading, *rows = show(80, main, line, standalone_mode=False).splitlines()
+    assert heading.split()[:3] == ["PRINCIPAL", "STATE", "EXPIRES"]
+    assert {(row.startswith("spiffe://"), len(row) <= 80) for row in rows} == {(True, True)}
+    assert "to see SERIAL" in capsys.readouterr().err
+    assert "SERIAL" in piped
