@@ -186,7 +186,7 @@ def test_steady_changes_leave_few_files_which_restore_everything(tmp_path, monke
 
 
 @pytest.mark.parametrize("fault", ["none", "no QKD", "public key alone"])
-def test_shares_open_segments_and_an_eavesdropper_does_only_without_qkd(tmp_path, monkeypatch, capsys, fault):
+def test_shares_open_segments_and_an_eavesdropper_does_only_without_qkd(tmp_path, monkeypatch, capfd, fault):
     begin = backup.Backup.begin_segment
 
     def begin_weakly(*arguments):
@@ -216,4 +216,4 @@ def test_shares_open_segments_and_an_eavesdropper_does_only_without_qkd(tmp_path
     else:
         run()
     assert list(tmp_path.glob("segments/*.segment"))
-    assert ("opens a segment" in capsys.readouterr().out) == (fault != "none")
+    assert ("opens a segment" in capfd.readouterr().out) == (fault != "none")

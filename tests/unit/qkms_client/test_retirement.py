@@ -1,14 +1,12 @@
 """Retiring a version, with both clients and the command line against an in-memory node."""
 
 import re
-import sys
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from uuid import uuid4
 
 import pytest
-import structlog
 from click.testing import CliRunner, Result
 from google.protobuf.message import Message
 
@@ -30,10 +28,8 @@ NOW = timedelta(0)
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[MemoryServer]:
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
     with MemoryServer(timeout_s=patient(15)) as running:
         yield running
-    structlog.reset_defaults()
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ import subprocess
 import sys
 
 import pytest
-import structlog
 from click.testing import CliRunner
 
 from basics.unique_keys import create_key
@@ -24,10 +23,8 @@ RULES = (
 
 @pytest.fixture(scope="module")
 def server():
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
     with MemoryServer(RULES, timeout_s=patient(15)) as server:
         yield server
-    structlog.reset_defaults()
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,6 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
-import structlog
 from click.testing import CliRunner, Result
 
 from qkms_client.cli import failure
@@ -77,7 +76,6 @@ NOT_HERE = {
 @pytest.fixture(scope="module")
 def qkms(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
     """Runs a command line against an in-memory node."""
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
     with MemoryServer(timeout_s=patient(15)) as server:
         path = write_profile(server.profile("payments"), tmp_path_factory.mktemp("profile") / "profile.toml")
 
@@ -86,7 +84,6 @@ def qkms(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
             return CliRunner().invoke(main, [*shlex.split(line), *more], input=data, env=environment)
 
         yield run
-    structlog.reset_defaults()
 
 
 @contextmanager

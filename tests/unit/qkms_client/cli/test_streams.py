@@ -4,14 +4,12 @@ import base64
 import io
 import json
 import os
-import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 
 import click
 import pytest
-import structlog
 from click.testing import CliRunner
 
 from qkms.cli.program import Program
@@ -32,12 +30,10 @@ ESCAPED = r"é\r\u001b]0;x\u0007\u009b\u007f\u202e\u2028"
 
 @pytest.fixture(scope="module")
 def server():
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
     with MemoryServer(timeout_s=patient(15)) as server:
         with server.client("payments") as client:
             client.create_key("rows")
         yield server
-    structlog.reset_defaults()
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Every table fits a terminal of the default width and loses nothing. A pipe gets one line per row."""
 
 import re
-import sys
 from collections import Counter
 from contextlib import redirect_stdout
 from io import StringIO
@@ -9,7 +8,6 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-import structlog
 from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
@@ -101,8 +99,6 @@ def test_the_tables_of_the_planner_fit():
 @pytest.mark.node
 @pytest.mark.slow
 def test_the_tables_of_commands_fit_with_long_names(tmp_path):
-    # The node runs in this process, where the commands' output is captured, so its log must not go there.
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
     with MemoryServer(timeout_s=patient(15)) as server:
         profile = write_profile(server.profile(OPERATOR), tmp_path / "profile.toml")
 
@@ -124,4 +120,3 @@ def test_the_tables_of_commands_fit_with_long_names(tmp_path):
             with on_a_terminal():
                 shown = qkms(line)
             assert (measure(shown) <= 100, LONG in shown) == (True, True), shown
-    structlog.reset_defaults()

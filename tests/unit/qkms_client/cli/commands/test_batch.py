@@ -12,7 +12,6 @@ from typing import Any
 
 import click
 import pytest
-import structlog
 from click.testing import CliRunner, Result
 from hypothesis import given
 from hypothesis import strategies as st
@@ -43,13 +42,11 @@ Run = Callable[..., Result]
 @pytest.fixture(scope="module")
 def profile(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The profile of a service, with an existing key `rows`."""
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
     with MemoryServer(timeout_s=patient(15)) as server:
         path = write_profile(server.profile("payments"), tmp_path_factory.mktemp("profile") / "profile.toml")
         with server.client("payments") as client:
             client.create_key("rows")
         yield path
-    structlog.reset_defaults()
 
 
 @pytest.fixture

@@ -4,14 +4,12 @@ import base64
 import hmac
 import json
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
 import pytest
-import structlog
 from click.testing import CliRunner, Result
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -36,8 +34,6 @@ MATERIAL = bytes(range(32))
 @pytest.fixture(scope="module")
 def qkms(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
     """Runs `qkms keys ...`, with a profile of the service payments."""
-    # The node runs in this process, where the commands' output is captured, so its log must not go there.
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
     with MemoryServer(timeout_s=patient(15)) as server:
         path = write_profile(server.profile("payments"), tmp_path_factory.mktemp("profile") / "profile.toml")
 
@@ -46,7 +42,6 @@ def qkms(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
             return CliRunner().invoke(main, [*group, *arguments], input=data, env=environment)
 
         yield run
-    structlog.reset_defaults()
 
 
 @pytest.fixture

@@ -213,14 +213,14 @@ async def test_store_logs_in_again_after_a_call_that_never_returns(tmp_path, hsm
 
 
 @pytest.mark.node
-async def test_mistyped_pin_reaches_the_token_once(tmp_path, hsm, monkeypatch, capsys):
+async def test_mistyped_pin_reaches_the_token_once(tmp_path, hsm, monkeypatch, capfd):
     monkeypatch.setattr(secrets, "read_secret", lambda *_: b"mistyped")
     monkeypatch.setattr(seal_commands, "list_holders", lambda *_: ["node-1"] * 3)  # three nodes on one token
     async with local_node(tmp_path, seal=replace(hsm.section, secret_file=None)) as node:
         command = ["unseal", "--all", "--profile", str(write_profile(node.profile(), tmp_path / "profile.toml"))]
         with suppress(click.exceptions.Exit):
             await asyncio.to_thread(main, command, standalone_mode=False)
-        assert "the PIN was not sent" in capsys.readouterr().out
+        assert "the PIN was not sent" in capfd.readouterr().out
         assert count_logins(hsm) == 1
 
 
