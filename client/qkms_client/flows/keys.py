@@ -1,4 +1,16 @@
-"""Keys and versions: creation, reading, rotation, states."""
+"""What the SDK does for each call on a key, written once for the blocking and the asynchronous client.
+
+A flow is a generator that does no IO. It yields a step, such as a request to send, and the client's runner
+performs that step and sends back the result. Read `yield from call(...)` as you would read `await`. A flow has no
+clock either, so `(yield Pause(0)).time` is how it asks for the time.
+
+For example, `rotate_key` reads that the primary version is 3, and asks the cluster to replace version 3. If
+another client has rotated in between, the cluster refuses, and the flow begins again with version 4. Choosing a
+node and retrying after a failure are left to `transport.calls.call`.
+
+`rules` holds what a client remembers between calls. Its `token` has the newest revision that the client has seen,
+so that a later read does not return an older state.
+"""
 
 import logging
 from collections.abc import Collection, Mapping
@@ -39,7 +51,11 @@ def create_key(
     settings: Mapping[str, object],
     timeout: float | None,
 ) -> Flow[Key]:
-    """CreateKey. `settings`: fields of the request by name; None omits a field."""
+    """Creates a key. `settings` has the request's other fields by name, and None leaves a field out.
+
+    An older node silently drops a setting that it does not know. The key then exists without that setting, and
+    this flow raises SettingIgnored.
+    """
     request = pb.CreateKeyRequest(
         request_id=request_id,
         key_id=key_id.removeprefix("keys/"),
@@ -69,10 +85,10 @@ def update_key(
     settings: Mapping[str, object],
     timeout: float | None,
 ) -> Flow[Key]:
-    """UpdateKey. `settings`: fields of a key by name; None leaves a field unchanged, a rotation period of 0
-    removes it.
+    """Changes the fields that `settings` names, and returns the key.
 
-    Raises ValueError if nothing is given.
+    None leaves a field unchanged, and a rotation period of 0 ends automatic rotation. Raises ValueError if no
+    setting is given.
     """
     wanted = pb.Key(name=key_name(key), etag=etag)
     paths = fill(wanted, settings)
@@ -87,7 +103,7 @@ def update_key(
 
 
 def get_key(rules: Rules, key: str | Key, consistency: Consistency | None, timeout: float | None) -> Flow[Key]:
-    """GetKey."""
+    """Returns a key's settings and state."""
     request = pb.GetKeyRequest(name=key_name(key))
     response = yield from call(rules, request, pb.GetKeyResponse, consistency=consistency, timeout=timeout)
     return decode.key(response.key, decode.header(response.header))
@@ -112,7 +128,7 @@ def key_page(
     timeout: float | None,
     passing: pb.KeyFilter | None = None,
 ) -> Flow[tuple[list[Key], str]]:
-    """One page of ListKeys and the token of the next, empty after the last."""
+    """Returns one page of keys, and the token of the next page. After the last page, the token is empty."""
     request = pb.ListKeysRequest(page_token=page_token, page_size=page_size, filter=passing)
     response = yield from call(rules, request, pb.ListKeysResponse, consistency=consistency, timeout=timeout)
     head = decode.header(response.header)
@@ -126,7 +142,7 @@ def list_versions(
     timeout: float | None,
     states: Collection[VersionState] = (),
 ) -> Flow[list[KeyVersion]]:
-    """All pages of ListVersions, within one deadline."""
+    """Returns the versions of a key. The time limit covers all pages together."""
     start = (yield Pause(0)).time
     versions: list[KeyVersion] = []
     budget = rules.timeout if timeout is None else timeout
@@ -162,9 +178,9 @@ def rotate_key(
     *,
     immediately: bool = False,
 ) -> Flow[Rotation]:
-    """RotateKey. Without an expected version, reads it first, and again after a conflict.
+    """Adds a primary version. If the caller expects no particular version, a conflict leads to another try.
 
-    The request_id stays the same after a conflict. That is safe: a conflict changes nothing, and the ledger
+    The request id stays the same for that try. This is safe, because a conflict changes nothing, and the ledger
     replays a request that has taken effect before it checks for conflicts.
     """
     start = (yield Pause(0)).time
@@ -206,7 +222,7 @@ def rotate_key(
 def begin_rotation(
     rules: Rules, key: str | Key, request_id: str, expected_primary_version: int | None, timeout: float | None
 ) -> Flow[Key]:
-    """BeginRotation."""
+    """Asks the leader to rotate a key after its lead time, and returns without waiting for that."""
     request = pb.BeginRotationRequest(
         request_id=request_id, name=key_name(key), expected_primary_version=expected_primary_version or 0
     )
@@ -223,7 +239,7 @@ def activate_version(
     *,
     immediately: bool = False,
 ) -> Flow[Activation]:
-    """ActivateVersion. Without an expected version, reads it first."""
+    """Makes a staged version primary. If the caller names no version to replace, it replaces the current one."""
     name = version_name(key, version)
     expected = expected_primary_version
     own_field = None
@@ -261,7 +277,7 @@ def _read_primary(rules: Rules, key: str | Key, timeout: float | None) -> Flow[i
 def change_version(
     rules: Rules, request: Message, response: type[Message], timeout: float | None
 ) -> Flow[KeyVersion]:
-    """A mutation that returns the changed version."""
+    """Sends a mutation whose response has a version, and returns that version."""
     result: Any = yield from call(rules, request, response, timeout=timeout)
     return decode.version(result.version, decode.header(result.header), result.replayed)
 
@@ -285,6 +301,6 @@ def destroy_version(rules: Rules, request: pb.DestroyVersionRequest, timeout: fl
 
 
 def change_key(rules: Rules, request: Message, response: type[Message], timeout: float | None) -> Flow[Key]:
-    """A mutation that returns the changed key."""
+    """Sends a mutation whose response has a key, and returns that key."""
     result: Any = yield from call(rules, request, response, timeout=timeout)
     return decode.key(result.key, decode.header(result.header), result.replayed)

@@ -1,4 +1,12 @@
-"""KeyService: keys, versions, rotation, watch."""
+"""The SDK's methods that create, read, rotate and watch keys.
+
+These methods are the public contract, and their docstrings become the reference. They do almost nothing
+themselves. For example, `rotate_key` chooses a request id, builds the flow of the same name from `flows.keys`, and
+lets the client's runner perform it. So the blocking and the asynchronous client cannot behave differently.
+
+The request id is chosen here, before the first attempt. Every retry carries the same one, which is how the cluster
+tells a retry from a second rotation.
+"""
 
 # Generated from aio/keys.py by `make sync-client`: edit that file.
 from collections.abc import Collection, Iterable, Iterator, Mapping

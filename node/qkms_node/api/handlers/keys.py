@@ -1,4 +1,12 @@
-"""The methods of KeyService for keys and their versions in use."""
+"""Translates between the messages of KeyService and the use cases in `service.keys`.
+
+Each handler has the name of its RPC in `key.proto`, which documents it. A handler validates the request's fields,
+calls a use case with plain values, and converts the result into a response. It decides nothing about keys or
+permissions, because Vault's API and KMIP must get the same decisions through other handlers.
+
+The decorator tells the pipeline what to enforce. `@write("keys.rotate")` declares a mutation, whose response the
+pipeline withholds unless the guard has allowed that action. `api.operations` explains the other options.
+"""
 
 from collections.abc import AsyncGenerator
 from typing import Any

@@ -1,12 +1,14 @@
-"""The durable log, term and vote of one member, behind PySyncObj's Journal class.
+"""Keeps one member's log, term and vote on disk, so that a crash loses nothing that it has acknowledged.
 
-Replaces the library's file journal, which never fsyncs (defect F), rewrites entries in place (G), and dies on a
-full disk because it writes through a memory map (I). Here `add`, `truncate` and `setCurrentTerm` collect
-changes, and `flush` makes them durable together. The engine calls it once per tick, before any message of that
-tick is sent.
+Waiting for the disk is slow, so `add`, `deleteEntriesFrom` and `setCurrentTerm` only collect changes in memory.
+`flush` then writes them all with one fdatasync. A member flushes before it acknowledges an entry or sends a vote.
+So when a client learns that its rotation has succeeded, a majority of the voters has that entry on disk.
 
-Position 0 of the log is a base: the index and term just before the first retained entry. The commit index on
-disk is a hint and is not synced on its own.
+Positions differ from log indexes. After the log was trimmed to entry 100, position 0 keeps only that entry's index
+and term, and entry 103 is at position 3. The commit index on disk is only a hint, and causes no write of its own.
+
+This class replaces PySyncObj's file journal, which never syncs, rewrites entries in place, and crashes on a full
+disk (defects F, G and I in docs/internals/decisions/pysyncobj.md). The names in camel case are the library's.
 """
 
 from pathlib import Path
@@ -28,9 +30,10 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class DurableJournal(Journal):  # type: ignore[misc]  # the library is untyped
-    """Opens or creates the journal in `folder`. Raises JournalDamaged, DiskFault, OSError.
+    """Opens the journal in `folder`, or creates it. Raises JournalDamaged, DiskFault or OSError.
 
-    `torn_bytes`: size of the tail truncated at load, which was written but never acknowledged.
+    Attributes:
+        torn_bytes: The size of an incomplete last write that was cut off at the start. It was never acknowledged.
     """
 
     def __init__(self, folder: Path, cluster_id: str, node_id: str, segment_bytes: int) -> None:

@@ -3,7 +3,7 @@
 "Not committed" tells a caller that nothing has happened, so it must be certain. It is certain only in three cases:
 the proposal never left this node's queue, the leader has said that it did not append it, or its place in the log
 went to another entry. In every other case without an answer, the outcome is unknown. PySyncObj confuses the two,
-and loses some callbacks altogether (defect K).
+and loses some callbacks altogether (defect K in docs/internals/decisions/pysyncobj.md).
 
 For example, a follower forwards a command, and the leader of term 3 answers that it is in entry 8. If entry 8
 commits with term 3, the caller gets its result. If it commits with term 4, the command can never commit there, and

@@ -1,6 +1,14 @@
-"""Use cases of KeyService for keys and single versions: authorise, then propose or read.
+"""What a node does when a caller creates, rotates, changes or reads a key.
 
-Staged versions are in `staging`, import and export in `import_export`.
+A change begins by asking the guard, and ends by proposing a command to the ledger. In between comes whatever the
+ledger cannot do, because every node must compute the same state from the same command. For a rotation, this node
+generates the random key material and wraps it under the root, so the command carries only ciphertext.
+
+The key may change while the command is on its way, so the ledger's rule has the last word. If it finds the command
+outdated, `Materials.submit` builds a new one. That is why `create` and `rotate` pass a function instead of a
+command.
+
+Refusals are raised as QkmsError. `staging` handles staged versions, and `import_export` imports and exports.
 """
 
 import asyncio
@@ -88,7 +96,10 @@ class Keys:
     async def rotate(
         self, request: Request, key_id: str, expected_primary: int, *, immediately: bool = False
     ) -> Outcome:
-        """Makes a new primary version. `immediately`: despite the key's lead time. Raises QkmsError."""
+        """Replaces the primary version `expected_primary`, and returns once that is committed.
+
+        With `immediately`, the rotation does not wait for the key's lead time.
+        """
         self._guard.require(request.principal, "keys.rotate", key_id)
 
         async def propose() -> RotateKey | ActivateVersion:
@@ -103,7 +114,11 @@ class Keys:
     async def build_rotation(
         self, request: Request, key: KeyRecord, expected_primary: int, *, immediately: bool = False
     ) -> RotateKey | ActivateVersion:
-        """The command that rotates a key: to the version that the cluster has staged, or else to a new one."""
+        """Returns the command that rotates a key.
+
+        If the cluster has already staged the next version, the command activates it. Otherwise it has new
+        material.
+        """
         if key.staged_automatically:
             return ActivateVersion(
                 request, key.key_id, key.staged, expected_primary, immediately or UNSET, as_rotation=True
@@ -117,7 +132,7 @@ class Keys:
         return await self._proposer.execute(BeginRotation(request, key_id, expected_primary))
 
     async def update(self, request: Request, key_id: str, changes: KeyChanges, expected_revision: int) -> Outcome:
-        """Changes settings of a key; only if it is at `expected_revision`, unless that is 0."""
+        """Changes a key's settings. Unless `expected_revision` is 0, the key must still be at that revision."""
         self._guard.require(request.principal, "keys.update", key_id)
         if changes.creator is not None:  # it decides whom rules for own keys allow
             self._guard.require(request.principal, "policies.update")
@@ -144,7 +159,7 @@ class Keys:
             return cluster_version(state) >= 6
 
     async def deactivate(self, command: DeactivateVersion) -> None:
-        """Ends the use of a version for new data, permanently, if `can_deactivate`. Raises QkmsError."""
+        """Permanently ends the use of a version for new data. Changes nothing unless `can_deactivate` is true."""
         self._guard.require(command.request.principal, "keys.disable", command.key_id, implied_by="keys.update")
         if self.can_deactivate():
             await self._proposer.execute(command)
@@ -208,7 +223,10 @@ class Keys:
         limit: int,
         wanted: Consistency,
     ) -> list[tuple[VersionRecord, tuple[str, ...]]]:
-        """Returns up to `limit` versions after number `after` in `states` (empty: any), with their QKD key ids."""
+        """Returns up to `limit` versions above the number `after`, each with the ids of its QKD keys.
+
+        Unless `states` is empty, only versions in those states count.
+        """
         await admit(self._guard, self._freshness, wanted, principal, "keys.get", key_id)
         with self._store.view() as state:
             numbers = iterate_numbers(state, state.key(key_id).key_id, after)
@@ -232,8 +250,11 @@ class Keys:
 
 
 def provenance(state: State, key_id: str, version: VersionRecord) -> tuple[VersionRecord, tuple[str, ...]]:
-    """Returns a version with the QKD key ids mixed into its root epoch, and its current `relayed`, `qber`,
-    protection grade and earliest activation."""
+    """Returns a version as callers see it, and the ids of the QKD keys in its root epoch.
+
+    Its relays, QBER, protection grade and earliest activation depend on other records, so they are computed here
+    from the current state.
+    """
     key = state.keys.get(key_id)
     if key is not None and version.staging is not None and is_published(key, version):
         ready_ms = find_ready_ms(state, key, version.staging)

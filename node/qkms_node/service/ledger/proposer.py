@@ -1,7 +1,14 @@
-"""Proposes mutations and distinguishes refused, not committed, and unknown outcomes.
+"""Hands a command to Raft, and tells the caller truthfully what became of it.
 
-A refusal by the ledger is definite, and so is a proposal that was certainly not committed. If the fate of a
-proposal is not known, the error is OUTCOME_UNKNOWN: retry with the same request_id.
+Raft carries only bytes and knows nothing of keys. The proposer encodes a command, waits until this node has
+applied it, and decodes the outcome. A rotation can end in four ways:
+
+- The ledger has applied it, and the key has a new version.
+- The ledger has refused it, for example because the key is disabled. Nothing has changed.
+- It was certainly not committed (NO_QUORUM or NOT_COMMITTED). Nothing has changed, and a retry may succeed.
+- Its fate is not known (OUTCOME_UNKNOWN), for example because the leader died after receiving it.
+
+The last two must never be confused. After an unknown outcome, only a retry with the same request id is safe.
 """
 
 import hashlib
@@ -27,7 +34,13 @@ def make_request(request_id: str, principal: str, method: str, canonical: bytes)
 
 
 class Proposer:
-    """Proposes commands and reads their outcomes."""
+    """Proposes commands and reads their outcomes.
+
+    Args:
+        timeout_s: How long a proposal may take.
+        decided_within_s: How stale this node's ledger may be when it authorises a client's command.
+        check: Returns the command to propose, or raises QkmsError if it must not be proposed.
+    """
 
     def __init__(
         self,
@@ -36,14 +49,17 @@ class Proposer:
         decided_within_s: float = 30.0,
         check: Callable[[AnyCommand], AnyCommand] = lambda command: command,
     ) -> None:
-        """`check` returns the command to propose, or raises QkmsError if it must not be proposed."""
         self.check = check
         self._replica = replica
         self._timeout_s = timeout_s
         self._decided_within_s = decided_within_s
 
     async def submit(self, command: AnyCommand) -> Outcome:
-        """Returns the outcome, refusals included. Raises QkmsError NO_QUORUM, NOT_COMMITTED, OUTCOME_UNKNOWN."""
+        """Returns the ledger's outcome, even if that is a refusal.
+
+        Raises:
+            QkmsError: There is no outcome (NO_QUORUM, NOT_COMMITTED or OUTCOME_UNKNOWN), or `check` has refused.
+        """
         command = self.check(command)
         try:
             if isinstance(command, ClientCommand):
