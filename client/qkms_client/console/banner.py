@@ -65,7 +65,7 @@ def add_banner(monitor: Monitor) -> None:
             for alarm in alarms if shows_all else alarms[:SHOWN]:
                 with ui.element("li").classes("" if shows_all else "qk-short"):
                     ui.label(alarm.severity.name.lower()).classes(f"qk-severity qk-{_TONES[alarm.severity]}")
-                    ui.label(f"{alarm.message}. ")
+                    ui.label(f"{alarm.message.removesuffix('.')}. ")
                     ui.label(alarm.advice).classes("opacity-70")
         if alarms:
             hidden = len(alarms) - SHOWN
