@@ -24,7 +24,7 @@ CRYPTO_GROUP = ("qkms-crypto-group", "X25519MLKEM768")
 """Accompanies CRYPTO_PORT: that port negotiates the hybrid group. Nodes of 0.1.0 also named ports that do not."""
 
 CRYPTO_PORT = "qkms-crypto-port"
-"""Trailing metadata of CryptoService: the port of the node's listener for it alone."""
+"""Trailing metadata with which a node offers its crypto port (`qkms.crypto_port`)."""
 
 MAX_BATCH_CALLS = 256
 MAX_BATCH_BYTES = 480 * 1024

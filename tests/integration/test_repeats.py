@@ -39,10 +39,10 @@ CURRENT = {
 }
 
 
-async def run_job(folder, interface, run, hash_seed):
+async def run_job(folder, interface, run, listener, hash_seed):
     environment = os.environ | {"QKMS_PROFILE": str(folder / "profile.toml"), "PYTHONHASHSEED": str(hash_seed)}
     job = await asyncio.create_subprocess_exec(
-        sys.executable, restarted_job.__file__, interface, run, cwd=folder, env=environment, stdout=-1
+        sys.executable, restarted_job.__file__, interface, run, listener, cwd=folder, env=environment, stdout=-1
     )
     output, _ = await asyncio.wait_for(job.communicate(), patient(60))
     assert job.returncode == 0
@@ -113,12 +113,14 @@ async def list_effects(kms):
     return [each.request_id async for each in kms.query_audit(AuditChain.MUTATIONS, principal=ALICE.uri)]
 
 
-@pytest.mark.parametrize("interface", ["commands", "sdk"])
-async def test_a_repeat_gives_its_first_result_and_has_no_effect(node, tmp_path, interface):
+@pytest.mark.parametrize(("interface", "listener"), [("commands", "rpc"), ("sdk", "rpc"), ("sdk", "crypto")])
+async def test_a_repeat_gives_its_first_result_and_has_no_effect(node, tmp_path, interface, listener):
     write_profile(node.profile(), tmp_path / "profile.toml")
     stolen = issue(node, BOB, tmp_path / "stolen")
     assert await is_served(stolen)
-    first = await run_job(tmp_path, interface, "first", 1)
+    first = await run_job(tmp_path, interface, "first", listener, 1)
+    rotations = node.admin.query_audit(AuditChain.CALLS, method="RotateKey")
+    assert {each.listener async for each in rotations} == {listener}
     missing = {name for name in list_repeatable(interface) if not any(step.startswith(name) for step, _ in first)}
     assert missing == NOT_HERE[interface]
 
@@ -128,7 +130,7 @@ async def test_a_repeat_gives_its_first_result_and_has_no_effect(node, tmp_path,
         await disturb(node.admin)
         before = await list_effects(node.admin)
         assert len(before) > 40
-        again = await run_job(tmp_path, interface, "again", seed)
+        again = await run_job(tmp_path, interface, "again", listener, seed)
         assert list_comparable(again) == list_comparable(first)
         assert await list_effects(node.admin) == before
         [then], [now] = ([each["impact"] for _, each in run if "impact" in str(each)] for run in (first, again))

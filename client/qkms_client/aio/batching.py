@@ -40,23 +40,23 @@ class StreamPool:
 
     def __init__(self, allowed: bool) -> None:
         self._streams: list[_Stream] = []
-        self._in_flight = 0
+        self.in_flight = 0
         self._supported = allowed
 
     def wants(self, step: Send) -> bool:
         """Whether to send this step over a stream."""
         return (
             self._supported
-            and self._in_flight >= STREAM_THRESHOLD
+            and self.in_flight >= STREAM_THRESHOLD
             and step.method.path in BY_PATH
             and step.request.ByteSize() <= MAX_BATCH_BYTES
         )
 
     def __enter__(self) -> None:
-        self._in_flight += 1
+        self.in_flight += 1
 
     def __exit__(self, *_: object) -> None:
-        self._in_flight -= 1
+        self.in_flight -= 1
 
     async def send(self, channel: grpc.aio.Channel, step: Send) -> Event:
         """Makes the call over a stream of `channel`. Raises NotServed."""

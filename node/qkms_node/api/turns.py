@@ -15,18 +15,27 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any, Literal, TypeVar
 
+from qkms_node.api.operations import Operation
+
 T = TypeVar("T")
 
 TURN_S = 0.004
 SMALL_BYTES = 4 << 10
 
-Account = tuple[str, Literal["input", "small", "large"]]
-"""A principal and a kind of work. With three accounts, its input and small requests do not wait for large ones."""
+Account = tuple[str, Literal["input", "small", "large", "change", "urgent"]]
+"""A principal and a kind of work.
+
+Its input and small requests do not wait for its large ones, nor its reads and urgent calls for its changes.
+"""
 
 
-def choose_account(principal: str, size: int) -> Account:
-    """Returns the account for a request of `size` bytes."""
-    return principal, "small" if size <= SMALL_BYTES else "large"
+def choose_account(principal: str, size: int, operation: Operation[Any, Any] | None = None) -> Account:
+    """Returns the account for a request of `size` bytes, whose operation may not be known yet."""
+    if size > SMALL_BYTES:
+        return principal, "large"
+    if operation is not None and operation.urgent:
+        return principal, "urgent"
+    return principal, "change" if operation is not None and operation.writes else "small"
 
 
 @dataclass(slots=True)

@@ -93,7 +93,7 @@ class LocalNode:
         return grpc.aio.secure_channel(address or self.address, trusted)
 
     def crypto_channel(self, identity: Identity = ALICE) -> grpc.aio.Channel:
-        """A channel to the listener for CryptoService."""
+        """A channel to the crypto port."""
         assert self.config.rpc.crypto_listen is not None
         return self.channel(identity, address=self.config.rpc.crypto_listen)
 

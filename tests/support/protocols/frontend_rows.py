@@ -24,6 +24,7 @@ from qkms.batchable import BY_PATH
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.session import NONCE_BYTES, SUITE, TAG_BYTES
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
+from qkms.crypto_port import SERVICE_OF
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2
 from qkms_node.api.catalog import SERVICES
 from qkms_node.frontends.kmip.enumerations import Algorithm, Hashing
@@ -211,7 +212,7 @@ async def _grpc(way, method, kind, use, node, subject):
 
 
 def list_grpc_rows(api):
-    """Every method at `rpc.listen`, and those of CryptoService at its own port, in batches and on streams."""
+    """Every method at `rpc.listen`, and where possible at the crypto port, in batches and on streams."""
     rpcs = api.list_rpcs()
     for service in SERVICES:
         for method in service.methods:
@@ -223,7 +224,8 @@ def list_grpc_rows(api):
             actions = () if method.name == "Login" else rpcs[name].actions
             is_batchable = f"/qkms.v1.{name}" in BY_PATH
             assert use or not is_batchable or method.name == "RandomBytes", f"add {method.name} to USES"
-            for way in ("rpc", "rpc batch", "rpc stream", "crypto", "crypto batch") if is_batchable else ("rpc",):
+            alone = ("rpc", "crypto") if f"/qkms.v1.{name}" in SERVICE_OF else ("rpc",)
+            for way in ("rpc", "rpc batch", "rpc stream", "crypto", "crypto batch") if is_batchable else alone:
                 send = partial(_grpc, way, method, kind, use)
                 yield Row(way, method.name, name, actions[-1] if actions else "", send, kind, use, use == PROCESS)
 

@@ -5,7 +5,8 @@ import struct
 
 from qkms_node.api.limiter import Budget
 from qkms_node.frontends.http2 import frames as f
-from qkms_node.frontends.http2.connection import Connection, Stream
+from qkms_node.frontends.http2.connection import Connection
+from qkms_node.frontends.http2.streams import Stream
 
 
 class Echo:
@@ -15,6 +16,15 @@ class Echo:
         self.holds = False
         self.budget = Budget(1 << 30, 1 << 30, "bytes")
         self.held: list[tuple[Connection, Stream, bytes]] = []
+
+    def take_bytes(self, connection, stream, size):
+        self.budget.take(connection.caller.principal, size)
+
+    def refuse(self, connection, stream, error):
+        connection.fail(stream, error)
+
+    def abandon(self, stream):
+        pass
 
     def take_turn(self, connection: Connection) -> bool:
         return True

@@ -1,6 +1,6 @@
 """A provisioning job that keeps nothing between its runs. Each step has a request id that follows from its place.
 
-    python restarted_job.py commands|sdk first|again
+    python restarted_job.py commands|sdk first|again rpc|crypto
 
 The first run also takes the steps that only prepare others. Prints the result of each repeatable step as JSON.
 """
@@ -18,6 +18,7 @@ from qkms.crypto.wrapping import Method, wrap
 from qkms_client import Client, DeclaredTopology, QkmsError, RootPolicy, Rule, Site, load_profile
 from qkms_client.cli.main import main
 from qkms_client.cli.output import plain
+from qkms_client.transport.channels import crypto_channels
 from qkms_client.types.certificates import CertificateSelector
 from qkms_client.types.invitation import Invitation
 
@@ -201,7 +202,10 @@ def _drop_secret(result):
 
 
 def run_calls(is_first):
+    crypto_channels.MIN_RESPONSES = 1 if sys.argv[3] == "crypto" else sys.maxsize
     with Client(load_profile()) as kms:
+        while sys.argv[3] == "crypto" and not kms._connections.crypto.endpoints:
+            list(kms.list_keys())
         calls = list_calls(kms, is_first)
         result = None
         place = 0

@@ -159,7 +159,7 @@ class CertificateCallers(Callers):
 
     def _verify(self, read_name: Callable[[], str], pem: bytes) -> Caller:
         context = self._context
-        presented = _split(pem)
+        presented = split_chain(pem)
         if (chain := context.verify(presented)) is not None:
             name = chain.principal if isinstance(chain, ForeignChain) else read_name()
             issuer = hashlib.sha256(chain.anchor).hexdigest()
@@ -183,6 +183,6 @@ def _locate(caller: Caller, peer: str) -> Caller:
     return add_address(caller, split_peer(peer)[0])
 
 
-def _split(pem: bytes) -> list[bytes]:
+def split_chain(pem: bytes) -> list[bytes]:
     """The certificates (DER) in what gRPC has encoded."""
     return [ssl.PEM_cert_to_DER_cert((part + _END).decode().strip()) for part in pem.split(_END)[:-1]]

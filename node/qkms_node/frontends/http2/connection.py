@@ -9,7 +9,6 @@ All frames pass through one queue, so none overtakes a response that waits for `
 """
 
 import asyncio
-from dataclasses import dataclass, field
 from typing import Protocol, cast
 
 import grpc
@@ -42,9 +41,11 @@ from qkms_node.frontends.http2.frames import (
 )
 from qkms_node.frontends.http2.headers import MAX_BLOCK, Head, Headers
 from qkms_node.frontends.http2.sending import Sender, refusal
+from qkms_node.frontends.http2.streams import Stream
 from qkms_node.frontends.messages import MAX_MESSAGE_BYTES
 
-MAX_STREAMS = 1_000
+MAX_STREAMS = 2_000
+"""Above a principal's default share of calls, so that its hanging changes do not hold back its urgent ones."""
 MAX_BODY = MAX_MESSAGE_BYTES + 5
 STREAM_WINDOW = 1 << 20
 CONNECTION_WINDOW = 8 << 20
@@ -52,8 +53,8 @@ MAX_UNREAD = 4 << 20
 """Bytes of responses that wait for the peer's flow control; above this, further calls wait too."""
 STREAM_BYTES = 1_024
 """The memory of a stream besides its request."""
-MAX_IDLE_FRAMES = 1_000
-"""Frames within IDLE_S that advanced no request."""
+MAX_IDLE_FRAMES = MAX_STREAMS
+"""Frames within IDLE_S that advanced no request. A client may give up all its calls at once."""
 IDLE_S = 10.0
 UPDATES_PER_FRAME = 4
 """Further such frames for each DATA frame sent: a peer may widen two windows after every part that it reads."""
@@ -61,17 +62,6 @@ _LAYOUT = Flag.END_HEADERS | Flag.PADDED | Flag.PRIORITY
 """Flags that say how a HEADERS frame is laid out. Almost every request sets only END_HEADERS."""
 MAX_RESET = MAX_STREAMS
 """Reset streams that are remembered, because frames may still arrive for them."""
-
-
-@dataclass(eq=False, slots=True)
-class Stream:
-    """A request that is still arriving, or is being answered."""
-
-    number: int
-    head: Head
-    body: bytearray = field(default_factory=bytearray)
-    complete: bool = False
-    task: "asyncio.Future[None] | None" = None
 
 
 class Calls(Protocol):
@@ -84,12 +74,24 @@ class Calls(Protocol):
         """Why there is no such method; empty if there is."""
         ...
 
+    def take_bytes(self, connection: "Connection", stream: Stream, size: int) -> None:
+        """Counts more bytes of a waiting request in `budget`. Raises QkmsError if they do not fit."""
+        ...
+
     def take_turn(self, connection: "Connection") -> bool:
         """Whether a call may begin now. If not, calls `resume_calls` later."""
         ...
 
     def begin(self, connection: "Connection", stream: Stream, body: bytes) -> None:
         """Handles a complete request; `body` is its gRPC message without the prefix."""
+        ...
+
+    def refuse(self, connection: "Connection", stream: Stream, error: QkmsError) -> None:
+        """Fails a request that has not begun, at once or later."""
+        ...
+
+    def abandon(self, stream: Stream) -> None:
+        """Ends a request whose caller no longer waits for it."""
         ...
 
 
@@ -139,11 +141,8 @@ class Connection(ListenerProtocol):
         if self.gone:
             return
         self.gone = True
-        for stream in self._streams.values():
-            if stream.task is not None:
-                stream.task.cancel()
         for number_ in list(self._streams):
-            self._remove(number_)
+            self._abandon(number_)
         self._count_bytes()
 
     def pause_writing(self) -> None:
@@ -207,6 +206,12 @@ class Connection(ListenerProtocol):
         """Like `refuse`, with the details of an error."""
         self.refuse(stream, status_code(error), error.message, rich_status(error))
 
+    def expire(self, stream: Stream) -> None:
+        """Abandons a call at its deadline, even if its caller does not cancel it."""
+        self._calls.abandon(stream)
+        self.refuse(stream, grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
+        self.flush()
+
     def flush(self) -> None:
         """Writes the queued frames, and closes the connection after the last call of a drain."""
         self._write()
@@ -241,9 +246,7 @@ class Connection(ListenerProtocol):
         self.connection_lost(None)
 
     def _reset(self, number_: int, code: Code) -> None:
-        stream = self._remove(number_)
-        if stream is not None and stream.task is not None:
-            stream.task.cancel()
+        self._abandon(number_)
         self._sender.forget(number_)
         self._ignore_rest(number_)
         self._write(reset(number_, code))
@@ -288,9 +291,7 @@ class Connection(ListenerProtocol):
                 self._require_size(payload, 4)
                 self._require_opened(stream, "RST_STREAM")
                 self._sender.forget(stream)
-                ended = self._remove(stream)
-                if ended is not None and ended.task is not None:
-                    ended.task.cancel()
+                self._abandon(stream)
                 self.resume_calls()
             case Type.WINDOW_UPDATE:
                 self._require_size(payload, 4)
@@ -357,10 +358,13 @@ class Connection(ListenerProtocol):
     def _charge(self, stream: Stream, size: int) -> bool:
         """Counts more bytes of a request that has to wait. Returns False if it refuses the request instead."""
         try:
-            self._calls.budget.take(self.caller.principal, size)
+            self._calls.take_bytes(self, stream, size)
         except QkmsError as error:
-            self.fail(stream, error)
+            self._buffering.pop(stream.number, None)
+            stream.body = bytearray()
+            stream.complete = True
             self._ignore_rest(stream.number)
+            self._calls.refuse(self, stream, error)
             return False
         self._counted += size
         self._buffering[stream.number] = stream
@@ -370,7 +374,15 @@ class Connection(ListenerProtocol):
         """Forgets a stream, and what has arrived of it."""
         self._held.pop(number_, None)
         self._buffering.pop(number_, None)
-        return self._streams.pop(number_, None)
+        stream = self._streams.pop(number_, None)
+        if stream is not None:
+            stream.release()
+        return stream
+
+    def _abandon(self, number_: int) -> None:
+        if (stream := self._streams.get(number_)) is not None:
+            self._calls.abandon(stream)
+            self._remove(number_)
 
     def _credit(self) -> None:
         """Sends a WINDOW_UPDATE for the connection once half of its window is used.

@@ -1,8 +1,9 @@
-"""Clients use a node's listener for CryptoService by themselves, and do without it where they must."""
+"""Clients use a node's crypto port by themselves, and do without it where they must."""
 
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,13 +14,16 @@ from one_node.local_node import LocalNode, create_key, local_node
 from qkms.batchable import CRYPTO_GROUP, CRYPTO_PORT
 from qkms.fs.atomic import replace_durably
 from qkms.v1 import crypto_pb2
-from qkms_client import batch
-from qkms_client.transport.calls.flow import Send
+from qkms_client import batch, errors
+from qkms_client.transport.calls.flow import Event, Send
 from qkms_client.transport.calls.methods import method_of
 from qkms_client.transport.channels import crypto_channels
 from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES, CryptoChannels
 from qkms_dev.cluster.waits import patient
+from qkms_node.errors import QkmsError
 from qkms_node.frontends.http2.calls import CryptoCalls
+from qkms_node.frontends.http2.connection import Connection
+from qkms_node.frontends.http2.frames import Code, ConnectionFault
 from qkms_node.frontends.listener import Listener
 from sdk_rigs.either_client import Sdk
 
@@ -116,6 +120,7 @@ async def test_a_port_that_cannot_be_reached_is_left_alone(
         kms = Sdk(node.profile(), kind)
         for _ in range(MIN_RESPONSES + 2):
             assert (await kms("encrypt", "cards", b"data")).version == 1
+            await kms("enable_key", "cards")
         await kms.close()
 
 
@@ -132,3 +137,98 @@ async def test_client_that_only_calls_there_loads_a_renewed_certificate(node, ki
     await kms("encrypt", "cards", b"data")
     assert there == ["Encrypt"] * 2
     await kms.close()
+
+
+async def move_changes(kms):
+    for _ in range(MIN_RESPONSES):
+        await kms("get_key", "cards")
+
+
+async def test_changes_move_there_and_administration_does_not(node, kind, there):
+    kms = Sdk(node.profile(), kind)
+    await move_changes(kms)
+    for _ in range(MIN_RESPONSES + 1):
+        await kms("get_topology")
+    assert (await kms("rotate_key", "cards", expected_primary_version=1)).version.version == 2
+    assert there == ["RotateKey"]
+    await kms.close()
+
+
+async def test_a_node_that_was_rolled_back_gets_its_changes_at_the_main_listener(node, kind, there, monkeypatch):
+    kms = Sdk(node.profile(), kind)
+    await move_changes(kms)
+    for _ in range(MIN_RESPONSES):
+        await kms("encrypt", "cards", b"data")
+    refused = []
+    monkeypatch.setattr(
+        CryptoCalls, "unserved", lambda _, path: "KeyService" in path and (refused.append(path) or "no")
+    )
+    for version in (1, 2):
+        assert not (await kms("rotate_key", "cards", expected_primary_version=version)).replayed
+    await kms("encrypt", "cards", b"data")
+    assert (len(refused), there) == (1, ["Encrypt"])
+    await kms.close()
+
+
+CUTS = {
+    "reset": lambda connection: connection.abort(),
+    "close": lambda connection: connection.close(),
+    # gRPC has the status RESOURCE_EXHAUSTED for this code, which would count as a definite refusal.
+    "goaway": lambda connection: connection._protocol._fail(ConnectionFault(Code.ENHANCE_YOUR_CALM, "too much")),
+}
+
+
+@pytest.mark.parametrize("how", CUTS)
+async def test_a_change_that_is_cut_has_one_effect_and_is_never_denied(node, kind, there, monkeypatch, how):
+    pipeline = node.node._listeners.api.pipeline
+    moments = [
+        (Connection, "_data"),
+        (pipeline, "_admit"),
+        (node.replica, "propose"),
+        (pipeline._delivery, "add"),
+        (Connection, "respond"),
+    ]
+    monkeypatch.setattr(crypto_channels, "FIRST_RETRY_S", 0)
+    kms = Sdk(replace(node.profile(), pin_endpoints=True), kind)
+
+    def deny(*_):
+        raise QkmsError("PERMISSION_DENIED", "not any more")
+
+    async def rotate_and_cut(owner, name, version, denies_retry=False):
+        await move_changes(kms)
+        step = getattr(owner, name)
+        cut = []
+
+        def cut_first(*given):
+            for connection in [each for each in node.node.listeners["crypto"]._open if each.serving and not cut]:
+                cut.append(CUTS[how](connection))
+            if denies_retry:
+                patch.setattr(pipeline, "_admit", deny)
+            return step(*given)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(owner, name, cut_first)
+            rotated = await kms("rotate_key", "cards", expected_primary_version=version)
+        assert cut
+        return rotated
+
+    for version, moment in enumerate(moments, start=1):
+        rotated = await rotate_and_cut(*moment, version)
+        assert rotated.version.version == version + 1
+    assert rotated.replayed
+    with pytest.raises(errors.OutcomeUnknown, match="not any more"):
+        await rotate_and_cut(*moments[-1], len(moments) + 1, denies_retry=True)
+    assert len(await kms("list_versions", "cards")) == len(moments) + 2
+    await kms.close()
+
+
+def test_a_timeout_ends_only_a_silent_channel_and_never_its_successor():
+    request = crypto_pb2.EncryptRequest()
+    step = Send("node-1", method_of(request, crypto_pb2.EncryptResponse), request, 3)
+    timeout = Event(9, error=errors.DeadlineExceeded("late"))
+    channels = CryptoChannels()
+    channels.opened("node-1", current := object())
+    assert not channels.is_broken(step, current, Event(5), begun=4)
+    assert not channels.is_broken(step, current, timeout, begun=4)
+    assert channels.is_broken(step, current, timeout, begun=6)
+    assert not channels.is_broken(step, object(), timeout, begun=6)

@@ -301,7 +301,11 @@ async def test_urgent_operations_pass_the_concurrency_limit(node):
     subject = await create_subject(node)
     await concurrency_limit(node, subject)
     methods = list_urgent(node)
-    urgent = [row for row in list_rows(node.api) if row.method in methods and row.frontend in ("rpc", "metrics")]
+    urgent = [
+        row
+        for row in list_rows(node.api)
+        if row.method in methods and row.frontend in ("rpc", "crypto", "metrics")
+    ]
     assert {"keys.disable", "policies.update", "roles.delete", "seal.seal"} <= {row.action for row in urgent}
     assert "RESOURCE_EXHAUSTED" not in [await row.send(node, subject) for row in urgent]
 

@@ -44,7 +44,8 @@ async def test_every_operation_is_refused(node, monkeypatch, is_open):
     await node.admin.revoke_certificates(BY_PRINCIPAL)
     revision = node.node.node.base.store.revision
     for row in rows:
-        if row.listener != "crypto" and row.frontend not in ("xks", "vault token"):  # those have no certificate
+        is_sent_away = row.listener == "crypto" and row.method.startswith("CryptoService/")
+        if not is_sent_away and row.frontend not in ("xks", "vault token"):  # those have no certificate
             assert await row.send(node, subject) in ("PERMISSION_DENIED", UNTOLD), row
     with pytest.raises(grpc.aio.AioRpcError, match="was revoked") as refusal:
         await crypto_pb2_grpc.CryptoServiceStub(node.crypto).RandomBytes(crypto_pb2.RandomBytesRequest(length=1))

@@ -44,8 +44,9 @@ async def test_other_methods_overtake_a_backlog(tmp_path):
     assert set(others) <= set(ended[: BACKLOG // 2])
 
 
-@pytest.mark.parametrize("stage", ["request", "ledger", "ledger, at the crypto port", "audit"])
-async def test_a_call_that_expires_is_counted_once_whatever_it_waits_for(tmp_path, monkeypatch, stage):
+@pytest.mark.parametrize("listener", ["rpc", "crypto"])
+@pytest.mark.parametrize("stage", ["request", "ledger", "audit"])
+async def test_a_call_that_expires_is_counted_once_whatever_it_waits_for(tmp_path, monkeypatch, stage, listener):
     metrics = MetricsSection(listen=f"127.0.0.1:{free_ports(1)[0]}")
     request = crypto_pb2.EncryptRequest()
     request.CopyFrom(ENCRYPT)
@@ -65,10 +66,11 @@ async def test_a_call_that_expires_is_counted_once_whatever_it_waits_for(tmp_pat
         watch = key_pb2_grpc.KeyServiceStub(main).WatchKeys(key_pb2.WatchKeysRequest())
         await watch.read()
         watch.cancel()  # the usual end of a watch, which must not count
-        stub = crypto_pb2_grpc.CryptoServiceStub(crypto if "crypto" in stage else main)
+        channel = crypto if listener == "crypto" else main
+        stub = crypto_pb2_grpc.CryptoServiceStub(channel)
         await stub.Encrypt(request)
         if stage == "request":
-            expiring = main.stream_unary("/qkms.v1.CryptoService/Encrypt")(timeout=0.7)
+            expiring = channel.stream_unary("/qkms.v1.CryptoService/Encrypt")(timeout=0.7)
         elif stage == "audit":
             monkeypatch.setattr(os, "fdatasync", lambda _: disk_returns.wait(20))
             expiring = stub.Encrypt(request, timeout=0.7)

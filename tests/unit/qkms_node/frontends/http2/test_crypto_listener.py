@@ -14,9 +14,13 @@ from basics.eventually import eventually
 from one_node.local_node import ALICE, BOB, LocalNode, create_key, local_node
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc, key_pb2, key_pb2_grpc
+from qkms.v1.rpc_table import RPCS
 from qkms_client import AsyncClient, Client, QkmsError, batch
+from qkms_client.transport.failures.retry import Verdict, verdict
+from qkms_client.transport.failures.status import error_of_call
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
+from qkms_node.frontends.messages import MAX_MESSAGE_BYTES
 from qkms_node.service.work.queue import WorkQueue
 
 RULES = (
@@ -86,6 +90,37 @@ async def test_answers_and_errors_are_the_same(both: tuple[Any, Any], method: st
     assert usual == quick
 
 
+ID = "0d782086-1a5f-4d1b-8d5a-0c3a4d1c5b10"
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        key_pb2.CreateKeyRequest(request_id=ID, key_id="cards", algorithm="AES_256_GCM"),
+        key_pb2.CreateKeyRequest(request_id=ID, key_id="zürich 100%"),
+        key_pb2.RotateKeyRequest(name="keys/cards"),
+        key_pb2.ImportKeyRequest(request_id=ID, key_id="large", wrapped_bundle=bytes(500_000)),
+        key_pb2.GetKeyRequest(name="keys/absent"),
+    ],
+    ids=["exists", "bad name", "no request id", "large", "absent"],
+)
+async def test_refusals_of_key_service_are_the_same(node, request_):
+    method = type(request_).__name__.removesuffix("Request")
+    async with node.channel() as usual, node.crypto_channel() as quick:
+        calls = [getattr(key_pb2_grpc.KeyServiceStub(each), method) for each in (usual, quick)]
+        first, second = [await outcome(call(request_)) for call in calls]
+    assert first[:2] == second[:2]
+    assert isinstance(first[0], grpc.StatusCode)
+
+
+async def test_too_large_a_change_is_refused_for_good_at_either_listener(node):
+    async with node.channel() as usual, node.crypto_channel() as quick:
+        for channel in (usual, quick):
+            with pytest.raises(grpc.aio.AioRpcError) as refused:
+                await channel.unary_unary("/qkms.v1.KeyService/ImportKey")(bytes(MAX_MESSAGE_BYTES + 1))
+            assert verdict(error_of_call(refused.value)) is Verdict.REFUSED
+
+
 async def test_rights_and_disabled_keys_count_at_once(node: LocalNode, both: tuple[Any, Any]) -> None:
     async with node.crypto_channel(BOB) as channel, node.channel() as keys:
         stub = crypto_pb2_grpc.CryptoServiceStub(channel)
@@ -137,9 +172,9 @@ async def test_a_deadline_is_kept(both: tuple[Any, Any], monkeypatch: pytest.Mon
 
 async def test_methods_of_other_services_are_not_served(node: LocalNode) -> None:
     async with node.crypto_channel(ALICE) as channel:
-        with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await key_pb2_grpc.KeyServiceStub(channel).ListKeys(key_pb2.ListKeysRequest())
-        assert refused.value.code() is grpc.StatusCode.UNIMPLEMENTED
+        others = [name for name in RPCS if not name.startswith(("KeyService/", "CryptoService/"))]
+        for name in (*others, "KeyService/WatchKeys", "CryptoService/Stream"):
+            assert await channel.unary_unary(f"/qkms.v1.{name}")(b"").code() is grpc.StatusCode.UNIMPLEMENTED
 
 
 async def test_the_sdk_works_with_it_alone(node: LocalNode) -> None:
@@ -148,8 +183,9 @@ async def test_the_sdk_works_with_it_alone(node: LocalNode) -> None:
         sealed = await asyncio.gather(*(kms.encrypt("cards", b"%d" % n) for n in range(20)))
         opened = await kms.batch([batch.decrypt("cards", each) for each in sealed])
         assert [each.plaintext for each in opened] == [b"%d" % n for n in range(20)]
-        with pytest.raises(QkmsError, match="KeyService/GetKey is not served here"):
-            await kms.get_key("cards")
+        assert (await kms.get_key("cards")).primary_version == 1
+        with pytest.raises(QkmsError, match="PolicyService/GetPolicy is not served here"):
+            await kms.get_policy("p")
     with Client(profile) as blocking:
         assert (await asyncio.to_thread(blocking.decrypt, "cards", sealed[0])).plaintext == b"0"
 
