@@ -86,6 +86,7 @@ def test_overload(tmp_path, monkeypatch):
     monkeypatch.setattr(overload, "MIN_SHARE", 0.2)
     figures = run(tmp_path, "overload", 9.0).figures
     assert figures["created"] > figures["outcome unknown"]
+    assert figures["changes at the crypto port"] > 0
 
 
 def test_revocation_under_partition(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

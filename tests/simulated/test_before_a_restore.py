@@ -15,6 +15,7 @@ from qkms_node.config.backup import BackupSection
 from qkms_node.config.partners import PartnerSection
 from qkms_node.config.sections import AccessSection, Rule
 from simulations.directed import simulated, wait_for_root
+from simulations.single_attempts import call_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -61,6 +62,9 @@ def test_a_revoked_operator_changes_nothing_and_leaves_no_request_to_approve(tmp
         ):
             with pytest.raises(errors.RootNotReady, match="until a backup is restored"):
                 await call
+        for listener in ("rpc", "crypto"):
+            with pytest.raises(errors.RootNotReady, match="until a backup is restored"):
+                await call_node("node-1", "KeyService/CreateKey", REVOKED, listener=listener, key_id="k")
         assert "awaits its restore" in (await revoked.status()).backup.failure
 
         await sim.operator.restore_backup(file, "node-1", passphrase=PASSPHRASE)

@@ -1,11 +1,12 @@
 """A retried request has one effect and one response, for every mutating method in the services' descriptors.
 
-The requests are retried at every node, after the leader was killed, after all nodes were killed, and at a node
-that was rebuilt from a snapshot. The test fails if a new mutating method is not sent here.
+The requests are retried at both listeners of every node, after the leader was killed, after all nodes were
+killed, and at a node that was rebuilt from a snapshot. The test fails if a new mutating method is not sent here.
 """
 
 import asyncio
 from hashlib import sha256
+from itertools import product
 from uuid import uuid4
 
 import pytest
@@ -17,6 +18,7 @@ from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.wrapping import Method, wrap
 from qkms.pki.development import Identity
 from qkms.vault_backup import decode_backup
+from qkms_chaos.simulation.cluster.checks.effects import CHANGE_AT_CRYPTO_PORT
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_chaos.simulation.cluster.pki import open_pki
 from qkms_client import PendingSession
@@ -37,6 +39,7 @@ MUTATIONS = {
     if "request_id" in method.input_type.fields_by_name
     and method.name not in ("RecoverVersions", "StagePartnerVersion")
 }
+LISTENERS = ("rpc", "crypto")
 PAYMENTS, LEDGER = Identity("service", "payments"), Identity("service", "ledger")
 
 
@@ -52,21 +55,24 @@ def configure(config):
 class Requests:
     """Sends mutations, and remembers each with its response."""
 
-    def __init__(self, sim):
+    def __init__(self, sim, listener):
+        self.listener = listener
         self.sim = sim
         self.sent = []
 
     async def send(self, method, caller=OPERATOR, /, **fields):
         fields["request_id"] = str(uuid4())
-        response = await call_node(self.sim.leader.name, MUTATIONS[method], caller, **fields)
+        response = await call_node(
+            self.sim.leader.name, MUTATIONS[method], caller, listener=self.listener, **fields
+        )
         assert not response.replayed, method
         response.ClearField("header")
         self.sent.append((method, caller, fields, response))
         return response
 
     async def retry_all(self, node):
-        for method, caller, fields, first in self.sent:
-            response = await call_node(node, MUTATIONS[method], caller, **fields)
+        for listener, (method, caller, fields, first) in product(LISTENERS, self.sent):
+            response = await call_node(node, MUTATIONS[method], caller, listener=listener, **fields)
             assert response.replayed, method
             response.ClearField("header")
             response.ClearField("replayed")
@@ -185,15 +191,18 @@ async def change_cluster(send, sim):
     await send("TransferLeadership", target=list_followers(sim)[0])
 
 
+@pytest.mark.parametrize("listener", LISTENERS)
 @simulated(policy="pqc_only", spares=2, snapshot_after_entries=10, anchor_every_ms=3_600_000, configure=configure)
-async def test_a_retried_request_has_one_effect_and_one_response(sim):
-    requests = Requests(sim)
+async def test_a_retried_request_has_one_effect_and_one_response(sim, listener):
+    requests = Requests(sim, listener)
     await change_keys(requests.send)
     await change_permissions(requests.send)
     await change_cluster(requests.send, sim)
     await wait_for_rest(sim)  # a closed session does not outlive its root epoch
     await run_session(requests.send)
     assert {method for method, *_ in requests.sent} == MUTATIONS.keys()
+    of_keys = sum(MUTATIONS[method].startswith("KeyService/") for method, *_ in requests.sent)
+    assert sim.runtime.reached[CHANGE_AT_CRYPTO_PORT] == (of_keys if listener == "crypto" else 0)
     before = await wait_for_rest(sim)
     members = sim.truth.voters
 

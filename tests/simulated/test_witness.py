@@ -19,6 +19,7 @@ from qkms_client.verdict.judge import judge
 from qkms_node.config.sections import AccessSection
 from qkms_node.ledger.sites.topology import get_declaration
 from simulations.directed import simulated, wait_for_root
+from simulations.single_attempts import call_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -180,10 +181,13 @@ async def test_a_node_that_only_the_ledger_knows_as_a_witness_serves_no_keys(sim
     host.kill()
     members = tuple(replace(each, witness=False) for each in host.config.cluster.members)
     host.config = replace(host.config, cluster=replace(host.config.cluster, members=members))
+    host.config = replace(host.config, rpc=replace(host.config.rpc, crypto_listen="node-3:9204"))
     await sim.retry(lambda: sim.operator.promote_member("node-3"))
     await asyncio.sleep(2)
     with pytest.raises(errors.RootNotReady, match="node-3 is a witness"):
         await sim.connect(OPERATOR, ["node-3"], timeout_s=3).random_bytes(8)
+    with pytest.raises(errors.RootNotReady, match="node-3 is a witness"):
+        await call_node("node-3", "KeyService/DisableKey", listener="crypto", name="keys/k")
     assert not host.node.base.roots.held()
 
 

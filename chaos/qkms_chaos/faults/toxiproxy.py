@@ -7,6 +7,7 @@ other. The requests and answers of clients and KMEs are the two streams of one p
 Toxiproxy drops no packets: a cut swallows the data, and healing closes the affected connections.
 """
 
+import sys
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from types import TracebackType
@@ -16,12 +17,15 @@ from toxiproxy import Proxy
 
 from qkms_chaos.faults.network import CLIENTS, Pair, pairs_of
 from qkms_chaos.faults.toxiproxy_server import ToxiproxyServer
+from qkms_dev.cluster.config import crypto_address
 from qkms_dev.cluster.layout import Layout
 from qkms_dev.cluster.network import HOST, Loopback
 from qkms_dev.cluster.ports import free_ports
 
 UPSTREAM = "upstream"
 DOWNSTREAM = "downstream"
+CRYPTO_HOST = "127.0.0.2"
+"""Where the crypto ports listen. A client dials the port that its node names, but at HOST, where the proxy is."""
 
 
 class ToxiproxyNetwork(Loopback):
@@ -36,8 +40,8 @@ class ToxiproxyNetwork(Loopback):
         self._layout = layout
         self._pairs = pairs_of(layout)
         self._ports = dict(zip(self._pairs, free_ports(len(self._pairs)), strict=True))
-        self._proxies: dict[Pair, Proxy] = {}
-        self._toxics: dict[tuple[Pair, str], str] = {}
+        self._proxies: dict[Pair, list[Proxy]] = {}
+        self._toxics: dict[tuple[Proxy, str], str] = {}
         self._ending = ExitStack()
 
     # Addresses.
@@ -49,6 +53,10 @@ class ToxiproxyNetwork(Loopback):
     def rpc(self, target: str) -> str:
         """See Network."""
         return self._before(CLIENTS, target)
+
+    def crypto_host(self, node: str) -> str:
+        """See Network. Only Linux has a second loopback address by default."""
+        return CRYPTO_HOST if sys.platform == "linux" else ""
 
     def etsi014(self, caller: str, kme: str) -> str:
         """See Network."""
@@ -67,7 +75,10 @@ class ToxiproxyNetwork(Loopback):
         for caller, target in self._pairs:
             listener = self._listener(direct, caller, target)
             name = f"{caller}-to-{target}-{self._ports[caller, target]}"
-            self._proxies[caller, target] = server.create(name, self._before(caller, target), listener)
+            self._proxies[caller, target] = [server.create(name, self._before(caller, target), listener)]
+            if caller == CLIENTS and (crypto := crypto_address(self._layout, self, target)):
+                before = crypto.replace(CRYPTO_HOST, HOST)
+                self._proxies[caller, target].append(server.create(f"{name}-crypto", before, crypto))
         return self
 
     def __exit__(
@@ -104,28 +115,28 @@ class ToxiproxyNetwork(Loopback):
             proxy.add_toxic(name=f"reset-{stream}", type="reset_peer", stream=stream, attributes={"timeout": 0})
             proxy.destroy_toxic(f"reset-{stream}")
 
-        self._each(pairs, lambda _, proxy, stream: reset(proxy, stream))
+        self._each(pairs, reset)
 
     def heal(self) -> None:
         """See FaultyNetwork."""
-        for (pair, stream), name in list(self._toxics.items()):
-            self._proxies[pair].destroy_toxic(name)
-            del self._toxics[pair, stream]
+        for (proxy, stream), name in list(self._toxics.items()):
+            proxy.destroy_toxic(name)
+            del self._toxics[proxy, stream]
 
     def _put(self, pairs: Iterable[Pair], kind: str, attributes: dict[str, Any]) -> None:
-        def put(pair: Pair, proxy: Proxy, stream: str) -> None:
-            before = self._toxics.pop((pair, stream), None)
+        def put(proxy: Proxy, stream: str) -> None:
+            before = self._toxics.pop((proxy, stream), None)
             if before is not None:
                 proxy.destroy_toxic(before)
             name = f"{kind}-{stream}"
             proxy.add_toxic(name=name, type=kind, stream=stream, attributes=attributes)
-            self._toxics[pair, stream] = name
+            self._toxics[proxy, stream] = name
 
         self._each(pairs, put)
 
-    def _each(self, pairs: Iterable[Pair], do: Callable[[Pair, Proxy, str], None]) -> None:
+    def _each(self, pairs: Iterable[Pair], do: Callable[[Proxy, str], None]) -> None:
         """Applies `do` to every stream that carries traffic from the first of a pair to the second."""
         for sender, receiver in pairs:
             for pair, stream in (((sender, receiver), UPSTREAM), ((receiver, sender), DOWNSTREAM)):
-                if pair in self._proxies:
-                    do(pair, self._proxies[pair], stream)
+                for proxy in self._proxies.get(pair, ()):
+                    do(proxy, stream)

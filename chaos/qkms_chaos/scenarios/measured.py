@@ -21,6 +21,7 @@ from qkms_chaos.scenarios.verdict import (
     check_audit_files,
     check_faults_injected,
     check_history_of_run,
+    count_changes,
     outcomes,
 )
 from qkms_chaos.workload.backlog import backlog_trials
@@ -82,6 +83,7 @@ def run_measured(
             nemesis = Nemesis(world, net, on_progress, seed=seed)
             with Recorder(folder / HISTORY) as recorder:
                 run, verdict = scenario.run(RunContext(world, nemesis, recorder, seconds, seed, on_progress))
+            verdict = Verdict(verdict.judgements, {**verdict.figures, **count_changes(world)})
     verdict = verdict.also(check_logs(layout.logs.iterdir()))
     verdict = with_secrecy(verdict, folder, planted, layout.nodes, since_s)
     (folder / REPORT).write_text(

@@ -2,15 +2,18 @@
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from qkms.v1.rpc_table import RPCS
 from qkms_chaos.checking.history import Op
 from qkms_chaos.checking.invariants import CheckResult, check_history, check_without_watches
 from qkms_chaos.faults.nemesis import Happened
 from qkms_chaos.scenarios.scenario import Scenario
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.load import MAX_STALENESS
+from qkms_client import AuditChain
 from qkms_client.errors import QkmsError
 from qkms_dev.cluster.world import World
 
@@ -45,7 +48,7 @@ def check_run(scenario: Scenario, run: FaultedRun, world: World) -> Verdict:
         check_audit_files(world),
         *check_history(run.ops, MAX_STALENESS.total_seconds()),
     ]
-    return Verdict(found, {**_figures(run), **own.figures})
+    return Verdict(found, {**_figures(run), **count_changes(world), **own.figures})
 
 
 def check_history_of_run(
@@ -91,6 +94,19 @@ def check_audit_files(world: World) -> CheckResult:
             continue
         found += [f"{node}: {one.chain}: {one.problem}" for one in verdicts if not one.intact]
     return CheckResult("the audit chain is intact on every node", found)
+
+
+def count_changes(world: World) -> dict[str, int]:
+    """Counts the changes of keys that each gRPC listener has acknowledged, in the audit logs that can be read."""
+    changes = {name for name, facts in RPCS.items() if facts.writes}
+    counts = Counter[str]()
+    for node in world.cluster.nodes:
+        with suppress(QkmsError):  # `check_audit_files` reports that
+            records = world.operator.query_audit(
+                AuditChain.CALLS, node=node, method="KeyService/*", code="OK", page_size=1_000
+            )
+            counts.update(record.listener for record in records if record.method in changes)
+    return {"changes at rpc.listen": counts["rpc"], "changes at the crypto port": counts["crypto"]}
 
 
 def _figures(run: FaultedRun) -> dict[str, object]:

@@ -155,11 +155,10 @@ def qkd_table(layout: Layout, network: Network, node: str) -> Table:
 
 
 def crypto_address(layout: Layout, network: Network, node: str) -> str:
-    """The node's `rpc.crypto_listen`. Empty if clients reach it through a proxy: they would bypass its faults."""
+    """The node's `rpc.crypto_listen`; empty if it has none."""
     ports = layout.node_ports[node]
-    host = network.host(node)
-    direct = network.rpc(node) == f"{host}:{ports.rpc}"
-    return f"{host}:{ports.crypto}" if direct and ports.crypto and node not in layout.witnesses else ""
+    host = network.crypto_host(node)
+    return f"{host}:{ports.crypto}" if host and ports.crypto and node not in layout.witnesses else ""
 
 
 def signing_nodes(layout: Layout) -> tuple[str, ...]:

@@ -30,6 +30,10 @@ class Network(Protocol):
         """The address at which clients reach node `target`."""
         ...
 
+    def crypto_host(self, node: str) -> str:
+        """The listening address of a node's crypto port; empty if clients would bypass a proxy through it."""
+        ...
+
     def etsi014(self, caller: str, kme: str) -> str:
         """The address at which node `caller` reaches the KME, by the protocol of that KME."""
         ...
@@ -60,6 +64,10 @@ class Loopback:
     def rpc(self, target: str) -> str:
         """See Network."""
         return f"{self.host(target)}:{self._layout.node_ports[target].rpc}"
+
+    def crypto_host(self, node: str) -> str:
+        """See Network."""
+        return self.host(node) if self.rpc(node) == Loopback.rpc(self, node) else ""
 
     def etsi014(self, caller: str, kme: str) -> str:
         """See Network."""

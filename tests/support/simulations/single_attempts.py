@@ -4,7 +4,8 @@ import grpc
 import grpc.aio
 from google.protobuf.message_factory import GetMessageClass
 
-from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
+from qkms.crypto_port import SERVICE_OF
+from qkms_chaos.simulation.cluster.configuration import CRYPTO_PORT, OPERATOR, RPC_PORT
 from qkms_chaos.simulation.cluster.pki import issue
 from qkms_client.transport.failures.status import error_of
 from qkms_node.api.catalog import SERVICES
@@ -13,10 +14,14 @@ METHODS = {f"{service.name}/{method.name}": method for service in SERVICES for m
 TIMEOUT_S = 60
 
 
-async def call_node(node, method, caller=OPERATOR, /, **fields):
-    """Calls a method such as "KeyService/GetKey" once. Returns the response, or raises the SDK's error."""
+async def call_node(node, method, caller=OPERATOR, /, *, listener="rpc", **fields):
+    """Calls a method such as "KeyService/GetKey" once. Returns the response, or raises the SDK's error.
+
+    With the `listener` "crypto", the call goes to the crypto port if that serves the method.
+    """
     descriptor = METHODS[method]
-    channel = grpc.aio.secure_channel(get_member(node).rpc_address, issue(caller).certificate.read_bytes())
+    port = CRYPTO_PORT if listener == "crypto" and f"/qkms.v1.{method}" in SERVICE_OF else RPC_PORT
+    channel = grpc.aio.secure_channel(f"{node}:{port}", issue(caller).certificate.read_bytes())
     stub = channel.unary_unary(
         f"/{descriptor.containing_service.full_name}/{descriptor.name}",
         lambda request: request.SerializeToString(),

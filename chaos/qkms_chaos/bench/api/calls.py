@@ -70,7 +70,7 @@ class Calls:
         return self._measured(AsyncClient(self._direct.profile), one, outstanding, seconds, [self._direct.pid])
 
     def rotate(self, outstanding: int, seconds: float) -> Cost:
-        """Rotates as many keys as calls are outstanding."""
+        """Rotates as many keys as calls are outstanding, at the leader's crypto port."""
         versions: dict[int, int] = {}
 
         async def one(client: AsyncClient, caller: int) -> int:
@@ -78,7 +78,7 @@ class Calls:
             versions[caller] = rotated.version.version
             return 1
 
-        return self._measured(AsyncClient(self._plain.profile), one, outstanding, seconds, self.transit.pids)
+        return self._measured(AsyncClient(self._direct.profile), one, outstanding, seconds, self.transit.pids)
 
     def _encrypt(self, client: AsyncClient, plaintext: bytes, outstanding: int, seconds: float) -> Cost:
         async def one(client: AsyncClient, _: int) -> int:
@@ -144,7 +144,8 @@ def calls_to_a_cluster(folder: Path, keys: Sequence[str]) -> Iterator[Calls]:
                 return Target(cluster.member(node).pid, only)
 
             pids = [cluster.member(node).pid for node in cluster.nodes]
-            port = layout.node_ports[world.observer.wait_leader()].vault
+            world.lead(direct)
+            port = layout.node_ports[direct].vault
             transit = Endpoint(f"{HOST}:{port}", client_context([cluster.authority.issue(SERVICE).ca]), pids)
             token = world.operator.create_token(SERVICE.uri, ttl=timedelta(days=1)).token
             calls = Calls(target(plain), target(direct), transit, token, keys)

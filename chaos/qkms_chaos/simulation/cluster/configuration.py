@@ -23,6 +23,7 @@ OPERATOR = Identity("operator", "admin")
 PASSPHRASE = b"correct horse battery staple"
 RPC_PORT = 9201
 ENROL_PORT = 9203
+CRYPTO_PORT = 9204
 
 
 def get_member(name: str) -> sections.Member:
@@ -50,6 +51,7 @@ def write_config(
     for field in ("ca", "certificate", "private_key"):
         getattr(tls, field).write_bytes(getattr(issued, field).read_bytes())
     signs = plan.logins and name not in plan.topology.witnesses
+    crypto = f"{name}:{CRYPTO_PORT}" if plan.crypto_port and name not in plan.topology.witnesses else None
     return Config(
         node=sections.NodeSection(id=name, data_dir=Path(ROOT, name, "data")),
         cluster=_build_cluster(plan.topology, list(members), joining),
@@ -60,7 +62,7 @@ def write_config(
             keep_entries=plan.keep_entries,
             link_keys="off",
         ),
-        rpc=sections.RpcSection(listen=me.rpc_address, drain_ms=500),
+        rpc=sections.RpcSection(listen=me.rpc_address, drain_ms=500, crypto_listen=crypto),
         tls=tls,
         enrol=sections.EnrolSection(listen=get_enrol_address(name)) if signs else None,
         ca=_write_ca(etc) if signs else None,

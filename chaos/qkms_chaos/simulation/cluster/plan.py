@@ -46,6 +46,8 @@ class Plan:
     sync_ms: float = 0.0
     logins: bool = False
     """Gives every node but the witnesses a CA and an enrolment listener."""
+    crypto_port: bool = True
+    """Gives every node but the witnesses a crypto port, as `qkms-node init` does."""
     qkd: QkdPlan = field(default_factory=QkdPlan)
 
     def __post_init__(self) -> None:
@@ -89,6 +91,7 @@ class Plan:
             f"round trip {self.round_trip_ms} ms, {timers}, {'eager ' * self.eager_snapshots}snapshot after "
             f"{self.snapshot_after_entries} entries, "
             f"staleness bound {self.max_staleness_ms} ms{', logins' * self.logins}"
+            f"{', no crypto port' * (not self.crypto_port)}"
         )
 
 

@@ -1,6 +1,10 @@
 """The states that a long campaign must reach. If one is missed, the episodes no longer test what they should."""
 
-from qkms_chaos.simulation.cluster.checks.effects import describe_served
+from qkms_chaos.simulation.cluster.checks.effects import (
+    CHANGE_AT_CRYPTO_PORT,
+    REPLAY_AT_CRYPTO_PORT,
+    describe_served,
+)
 from qkms_chaos.simulation.cluster.checks.logs import RARE_EVENTS
 from qkms_chaos.simulation.cluster.qkd.network import RARE_STATES as OF_KMES
 
@@ -42,6 +46,8 @@ RARE_STATES = (
     "an outcome is unknown",
     "an attempt commits after its retry was refused",
     "a retried request is replayed",
+    CHANGE_AT_CRYPTO_PORT,
+    REPLAY_AT_CRYPTO_PORT,
     "a stale node serves",
     "a lease outlives its revision",
     "a watch gives up",

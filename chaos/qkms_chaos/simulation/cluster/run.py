@@ -53,6 +53,7 @@ from qkms_chaos.simulation.cluster.vendors import trust_vendors
 from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors, serve_encryptors
 from qkms_chaos.simulation.cluster.workload.workload import Workload
 from qkms_client import QkmsError
+from qkms_client.transport.channels import crypto_channels
 from qkms_node.config.node import Config
 
 AFTERMATH_S = 2.5
@@ -115,6 +116,7 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     """Returns what the runtime's seed decides in advance."""
     plan = replace(draw_plan(runtime.make_rng("plan")), logins=runtime.make_rng("logins").random() < 0.25)
     plan = replace(plan, qkd=replace(plan.qkd, extensions=runtime.make_rng("extensions").random() < 0.5))
+    plan = replace(plan, crypto_port=runtime.make_rng("crypto port").random() < 0.7)
     episodes = draw_episodes(runtime.make_rng("episodes"), plan)
     episodes = add_disasters(runtime.make_rng("disasters"), plan, episodes)
     episodes = add_revocations(runtime.make_rng("revocations"), episodes)
@@ -147,6 +149,7 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
 
     async def main() -> None:
         nonlocal recovered_in_s
+        runtime.patch(crypto_channels, "MIN_RESPONSES", 1)  # a client makes only a few changes in a run
         try:
             async with asyncio.timeout(LONGEST_S):
                 recovered_in_s = await _simulate(Cluster(runtime, plan, configure), episodes, stack)

@@ -15,6 +15,8 @@ from qkms_chaos.simulation.cluster.truth import Truth
 from qkms_node.ledger.keys.records import KeyRecord
 
 Effect = Callable[[Truth, Any], object]
+CHANGE_AT_CRYPTO_PORT = "a change is served at a crypto port"
+REPLAY_AT_CRYPTO_PORT = "a change is replayed at a crypto port"
 _ENDED = ("DESTROY_SCHEDULED", "DESTROYED")
 
 
@@ -91,6 +93,8 @@ class Effects:
         runtime = self._cluster.runtime
         method = call.method.rpartition(".")[2]
         runtime.reach(describe_served(method))
+        if call.is_at_crypto_port and method.startswith("KeyService/") and hasattr(call.request, "request_id"):
+            runtime.reach(REPLAY_AT_CRYPTO_PORT if _is_replayed(call, response) else CHANGE_AT_CRYPTO_PORT)
         if method == "ClusterService/RotateRoot" and not _is_replayed(call, response):
             self._replaced_epoch = self._cluster.truth.lost_logs, call.request.expected_epoch
         if self._awaited.pop(call, None) and not _is_replayed(call, response):

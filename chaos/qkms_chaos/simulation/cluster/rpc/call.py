@@ -98,6 +98,8 @@ class ServerCall:
     """What grpcio passes to a handler as its context. `task` runs the handler. `client`: the calling process."""
 
     client = ""
+    is_at_crypto_port = False
+    timeout_s: float | None = None
     metadata: Metadata = ()
     request: Any = None
     """The message, unless the call streams its requests."""

@@ -14,7 +14,7 @@ import grpc.aio
 from cryptography import x509
 
 from qkms.pki.leaf import list_uris
-from qkms_chaos.simulation.cluster.configuration import RPC_PORT
+from qkms_chaos.simulation.cluster.configuration import CRYPTO_PORT, RPC_PORT
 from qkms_chaos.simulation.cluster.rpc.call import (
     REFUSED,
     RESET,
@@ -26,6 +26,7 @@ from qkms_chaos.simulation.cluster.rpc.call import (
     ServerCall,
     Status,
 )
+from qkms_chaos.simulation.cluster.rpc.crypto_port import CryptoPort
 from qkms_chaos.simulation.cluster.runtime.process import CURRENT, Process
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime, describe_exception
 from qkms_chaos.simulation.network import Network
@@ -34,6 +35,7 @@ from qkms_client.transport.failures.status import NotSent
 from qkms_client.transport.identity.credentials import BaseCredentials
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Sweeper
+from qkms_node.frontends.listener import Listener
 from qkms_node.service.cluster import old_quorum
 from qkms_node.service.restore import witnesses
 
@@ -102,6 +104,8 @@ class Transport:
         runtime.patch(AsyncRunner, "_probe", lambda _, address, timeout_s, _node: self._probe(address, timeout_s))
         runtime.substitute(ReloadingCredentials, lambda *_, **__: SimpleNamespace(credentials=lambda: None))
         runtime.patch(Sweeper, "run", lambda _: asyncio.Event().wait())
+        runtime.patch(Listener, "start", lambda listener: self._start_crypto_port(listener))
+        runtime.patch(Listener, "stop", lambda listener, grace_s: self._stop_crypto_port(listener, grace_s))
         # These two would open real sockets. The call that follows the first shows whether the member answers.
         runtime.patch(old_quorum, "node_certificate", lambda *_: "")
         runtime.patch(old_quorum, "identify_raft_peer", lambda *_: "")
@@ -133,6 +137,18 @@ class Transport:
     def _create_server(self, **_: object) -> "Server":
         self._created.setdefault(self.runtime.current.name, []).append(server := Server(self))
         return server
+
+    async def _start_crypto_port(self, listener: Listener) -> int:
+        assert listener.settings.name == "crypto", "no other listener is simulated"
+        server = self._create_server()
+        server.add_secure_port(listener.settings.address)
+        server.add_generic_rpc_handlers([CryptoPort(listener)])
+        await server.start()
+        return CRYPTO_PORT
+
+    async def _stop_crypto_port(self, listener: Listener, grace_s: float) -> None:
+        if server := self.servers.get(listener.settings.address):
+            await server.stop(grace_s)
 
     async def _probe(self, address: str, timeout_s: float) -> None:
         node = address.partition(":")[0]
@@ -256,6 +272,7 @@ class Channel:
         call.served.client = process.name if process else ""
         call.served.metadata = metadata or ()
         call.served.request = request
+        call.served.timeout_s = timeout
         self._calls[call] = None
         call.on_end.append(partial(self._calls.pop, call))
         there.send(partial(self._arrive, call, back, timeout))
