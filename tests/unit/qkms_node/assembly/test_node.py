@@ -84,6 +84,17 @@ async def test_a_key_file_that_would_fail_the_next_start_is_reported(tmp_path):
         assert await read_findings() == ""
 
 
+def test_a_changed_key_file_is_named_instead_of_its_link_on_the_data_disk(tmp_path):
+    real = tmp_path / "secrets" / "seal.key"
+    KeyFileSeal(real, "example", "node-1")
+    (tmp_path / "seal.key").symlink_to(real)
+    seal = KeyFileSeal(tmp_path / "seal.key", "example", "node-1")
+    real.write_bytes(os.urandom(32))
+    assert seal.check_file() == f"{real} has been replaced by another key"
+    real.unlink()
+    assert seal.check_file().startswith(f"{real} cannot be read")
+
+
 def test_a_seal_key_from_a_pipe_is_not_read_again(tmp_path):
     reader, writer = os.pipe()
     os.write(writer, os.urandom(32))
