@@ -181,9 +181,13 @@ def _describe(inherited: Inherited, config: Path) -> Iterator[str]:
             yield f"Start the node with its {secret} on file descriptor {seal['secret_fd']}."
         else:
             yield f"The node starts sealed. Give it its {secret}: qkms-node unseal --config {config}"
-    if needs := [need for need in inherited.needs if not (inherited.pod and is_mounted(need.path, config.parent))]:
+    needs = [need for need in inherited.needs if not (inherited.pod and is_mounted(need.path, config.parent))]
+    if folders := [need for need in needs if need.is_folder]:
+        yield "Mount or create these folders before the node starts, and let its user write to them:"
+        yield from (f"  {need}  ({need.field})" for need in folders)
+    if others := [need for need in needs if not need.is_folder]:
         yield "Supply these before the node starts; secrets and keys need mode 0600:"
-        yield from (f"  {need}  ({need.field})" for need in needs)
+        yield from (f"  {need}  ({need.field})" for need in others)
 
 
 def _summarize(value: Any) -> str:

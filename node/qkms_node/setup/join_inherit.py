@@ -42,6 +42,7 @@ class Need:
 
     field: str
     path: Path | None = None
+    is_folder: bool = False
 
     def __str__(self) -> str:
         return str(self.path or "the URL, which may hold a credential")
@@ -252,7 +253,7 @@ def find_needs(settings: Table, folder: Path) -> Iterator[Need]:
             is_folder = True
         is_own = is_folder and path.is_relative_to(folder) and not name.startswith(("qkd.", "partners."))
         if not is_own and not _exists(path):
-            yield Need(name, path)
+            yield Need(name, path, is_folder)
 
 
 def list_own_folders(settings: Table, folder: Path) -> list[Path]:

@@ -114,3 +114,12 @@ async def test_join_lists_what_the_telemetry_of_a_successor_lacks(nodes, capsys,
     qkd = with_telemetry(**{"url": "https://127.0.0.1:9302/figures"} | fields)
     said = await run_join(nodes, {"seal": {"mode": "peers"}, "qkd": qkd}, capsys)
     assert f"(qkd.telemetry.{missing})" in said.partition("Supply these")[2]
+
+
+async def test_join_lists_the_backup_folder_apart_from_the_secrets(nodes, capsys):
+    backups = nodes.folder / "unmounted"
+    qkd = with_telemetry(url="https://127.0.0.1:9302/figures", token_file="token")
+    said = await run_join(nodes, {"seal": {"mode": "peers"}, "backup": {"dir": str(backups)}, "qkd": qkd}, capsys)
+    folders, secrets = said.partition("Mount or create")[2].split("Supply these")
+    assert f"{backups}  (backup.dir)" in folders
+    assert "backup.dir" not in secrets
