@@ -33,5 +33,6 @@ def _describe(kind: Kind) -> tuple[str, str, str, str]:
     alert = kind.alert
     if alert == ANY_ALERT:
         alert = NO_ALERT if kind.severity is Severity.HINT else f"Qkms{kind.severity.name.capitalize()}"
-    remedy = f"[{kind.remedy or 'See the message'}](../{kind.page})"
-    return code(kind.code), kind.title, remedy, alert if alert == NO_ALERT else code(alert)
+    remedy = f"[{kind.remedy}](../{kind.page})"
+    meaning = " ".join(f"{each[0].upper()}{each[1:]}." for each in (kind.title, kind.consequence) if each)
+    return code(kind.code), meaning, remedy, alert if alert == NO_ALERT else code(alert)

@@ -83,7 +83,7 @@ def test_every_page_works_while_nodes_fail(make_world):
             expect(page.get_by_text("Records of node-1 are missing")).to_be_visible()
 
             cluster.member("node-2").pause()  # it accepts connections, but never responds
-            visit_all(page, "no-quorum", ("writes have stopped", "Start the voters", "node-1 is down"))
+            visit_all(page, "no-quorum", ("writes have stopped", "Start the missing voters", "node-1 is down"))
             at(page, "/")
             expect(page.locator("svg text", has_text="state unknown, last down")).to_be_visible()
             at(page, "/keys/payments")

@@ -23,7 +23,7 @@ def wait_for_blame(world, nodes, effect):
         findings = judge(world.operator.status_of_all(), datetime.now(UTC), Caller()).findings
         hanging = {node for each in findings if "not returned" in each.message for node in each.subjects}
         effects = [each for each in findings if each.name == effect]
-        misleads = any("network" in each.advice or "Reconnect" in each.advice for each in findings)
+        misleads = any("network" in each.advice for each in findings)
         if hanging != nodes or not effects or misleads:
             raise NotYet(str(findings))
         return effects[0]

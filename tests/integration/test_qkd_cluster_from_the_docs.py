@@ -180,7 +180,7 @@ def test_growing_from_one_node_and_from_a_survivor(shell):
     shell.run(re.sub(r"--\w+ node-[23]=\S+", "", read_commands("deploy", "With QKD")))
     start_simulated_kmes(shell, SITES)
     start_nodes(shell, [1], "PQC")
-    alone = "below policy require_qkd; it is reseeded once there is a second voter"
+    alone = "below policy require_qkd. .* It is reseeded once there is a second voter"
     shell.wait_until("qkms status", alone)
     add_member(shell, 2)
     assert_reseeded(shell, 2)

@@ -48,7 +48,9 @@ def test_status_from_health_to_two_histories(site):
         return wait_for(first_line, check, 60)
 
     works = "keys are served and writes work; the cluster can take"
-    expect(10, f"WARNING: {works} 1 node failure", "no-recovery-key", "no-backup")
+    expect(
+        10, f"WARNING: there is no recovery key. Even so, {works} 1 node failure", "no-recovery-key", "no-backup"
+    )
     assert (
         status().exit_code
         == status("--check", "--ignore", "no-recovery-key", "--ignore", "no-backup").exit_code
@@ -67,7 +69,9 @@ def test_status_from_health_to_two_histories(site):
     assert "connected to its peers" in expect(0, f"OK: {works} 1 node failure", profile=pinned)
 
     os.kill(site.shell.servers["example/node-3"].pid, signal.SIGSTOP)
-    expect(10, f"WARNING: {works} 0 node failures", "node-down", profile=pinned)
+    expect(
+        10, f"WARNING: a member is down or cut off. Even so, {works} 0 node failures", "node-down", profile=pinned
+    )
     site.kill("node-3")
     site.kill("node-2")
     expect(4, "CRITICAL: writes have stopped", "no-quorum", "node-down", "node-down")
@@ -79,5 +83,11 @@ def test_status_from_health_to_two_histories(site):
         site.start(node)
     expect(1, "CRITICAL: the nodes have two histories", "two-histories", "second-cluster", "no-backup")
     rehearsal.unlink()
-    shown = expect(10, f"WARNING: {works} 0 node failures", "superseded", "second-cluster", "no-backup")
+    shown = expect(
+        10,
+        f"WARNING: a node has stopped because its cluster was given up. Even so, {works} 0 node failures",
+        "superseded",
+        "second-cluster",
+        "no-backup",
+    )
     assert "history: a node continued alone at " in shown

@@ -73,7 +73,7 @@ async def test_a_rotation_waits_for_a_site_whose_kme_is_silent(sim, is_noticed):
         assert len(sim.truth.roots) == (1 if is_noticed else 2), "no further epoch and key is spent"
         assert "site c would stop serving keys: at node-3, KME kme-c" in await read_seeding(sim, "node-1")
         (warning,) = await list_findings(sim, "root-waiting")
-        assert "site c" in warning
+        assert "Site c would stop serving keys" in warning
     await require_rewrapped(sim, encrypted)
 
 
@@ -146,7 +146,7 @@ async def test_a_removal_does_not_wait_for_the_site_but_rewrapping_does(sim):
         await require_served(sim, encrypted)
         assert "root epoch 2 has not reached site c" in await read_seeding(sim, "node-1")
         (warning,) = await list_findings(sim, "node-without-root")
-        assert warning.startswith("node-3 lacks the active root, so new key versions fail there; it still serves")
+        assert warning.startswith("node-3 lacks the active root, so new key versions fail there. It still serves")
     await require_rewrapped(sim, encrypted)
 
 

@@ -168,7 +168,7 @@ def lower_a_limit(config):
 @simulated(policy="pqc_only", configure=lower_a_limit)
 async def test_a_differing_setting_is_named(sim):
     [finding] = (await ask(sim)).findings
-    assert finding.message == "limits.max_keys differs: 10000000 on node-1, node-3; 5 on node-2"
+    assert finding.message.startswith("limits.max_keys is 10000000 on node-1 and node-3, but 5 on node-2.")
 
 
 WITNESS = Sites.parse("a:1 b:2 w:3!", "a-b")
@@ -181,7 +181,7 @@ async def test_an_eavesdropper_and_dead_kmes_are_alarms(sim):
     async with sim.qkd.disturb("node-1", "node-2", intercept_resend=1.0):
         await asyncio.sleep(20)
         assert (await ask(sim)).headline.startswith(
-            "ALARM: somebody may be listening on a QKD link; keys are served"
+            "ALARM: somebody may be listening on a QKD link. Even so, keys are served"
         )
     await asyncio.sleep(40)
     async with sim.qkd.hold(("unreachable", "node-1"), "a"), sim.qkd.hold(("unreachable", "node-2"), "b"):
@@ -273,9 +273,8 @@ async def test_a_cut_between_two_sites_that_both_reach_the_witness_is_named(sim)
         assert f"keys are served and writes work, except in site {site};" in verdict.headline
         messages = {each.name: each.message for each in verdict.findings}
         assert "serves no keys" in messages["site-not-served"]
-        assert (
-            messages["connection-broken"]
-            == "node-1 (west) and node-2 (east) both run, but have no Raft connection"
+        assert messages["connection-broken"].startswith(
+            "node-1 (west) and node-2 (east) both run, but have no Raft connection."
         )
     await asyncio.sleep(5)
     assert not {"site-not-served", "connection-broken"} & set(names(await ask(sim)))

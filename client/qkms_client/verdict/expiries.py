@@ -41,7 +41,7 @@ def join_expiries(principal: str, messages: list[str]) -> str:
         parts, more = _split(message)
         named |= {re.sub(_TIME_LEFT, "", part): part for part in parts}
         total = max(total, len(parts) + more)
-    rest = f"; and at least {total - len(named)} more" if total > len(named) else ""
+    rest = f"; at least {total - len(named)} more will expire later" if total > len(named) else ""
     return "; ".join(sorted(named.values(), key=lambda part: part.rpartition(", at ")[2])) + rest
 
 

@@ -1,11 +1,13 @@
 """A finding of the verdict, and those that a node reports. `qkms.findings` has the catalogue. Pure."""
 
 import re
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from qkms.findings import CATALOGUE, Severity
 from qkms_client.types import NodeFinding, NodeStatus
 from qkms_client.verdict.members import MAY_NOT_VOTE
+from qkms_client.verdict.wording import write_sentences
 
 CRITICAL = tuple(code for code, kind in CATALOGUE.items() if kind.severity is Severity.CRITICAL)
 """Names of findings that cannot be ignored."""
@@ -37,6 +39,7 @@ class Finding:
 
     Attributes:
         name: Its code.
+        message: What is wrong, and what follows from that.
         subjects: The nodes or the setting concerned.
         principal: The owner of the credential, if the finding is about one that expires.
     """
@@ -60,8 +63,10 @@ class Finding:
 
 
 def build_finding(code: str, message: str, advice: str = "", subjects: tuple[str, ...] = ()) -> Finding:
-    """Takes the severity from the catalogue, and also the advice unless a more specific one is given."""
-    return Finding(code, message, advice or CATALOGUE[code].advice, subjects, CATALOGUE[code].severity)
+    """Takes the severity and the consequence from the catalogue, and the advice unless a better one is given."""
+    kind = CATALOGUE[code]
+    message = write_sentences(message, kind.consequence, subjects)
+    return Finding(code, message, advice or kind.advice, subjects, kind.severity)
 
 
 def list_reported(status: NodeStatus) -> tuple[NodeFinding, ...]:
@@ -71,15 +76,17 @@ def list_reported(status: NodeStatus) -> tuple[NodeFinding, ...]:
     )
 
 
-def adopt(reported: NodeFinding, nodes: tuple[str, ...]) -> Finding:
+def adopt(reported: NodeFinding, nodes: tuple[str, ...], members: Collection[str] = ()) -> Finding:
     """The finding for what these nodes report, also with a code of a later release.
 
     No node alone decides that the cluster is down, so none of these is critical.
     """
     severity = Severity(min(max(reported.severity, Severity.HINT), Severity.ALARM))
-    advice = CATALOGUE[reported.code].advice if reported.code in CATALOGUE else ""
+    kind = CATALOGUE.get(reported.code)
+    message = write_sentences(reported.message, kind.consequence if kind else "", members)
+    advice = kind.advice if kind else ""
     principal = reported.subject if is_per_principal(reported.code) else ""
-    return Finding(reported.code, f"{', '.join(nodes)}: {reported.message}", advice, nodes, severity, principal)
+    return Finding(reported.code, f"{', '.join(nodes)}: {message}", advice, nodes, severity, principal)
 
 
 def is_per_principal(code: str) -> bool:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from qkms.findings import Report
+from qkms.plurals import count_of
 from qkms_node.pki.expiry import describe_end
 
 MAX_PRINCIPALS = 20
@@ -39,7 +40,8 @@ def report_endings(code: str, endings: Iterable[Ending], now_s: float) -> list[R
     ]
     if rest := groups[MAX_PRINCIPALS:]:
         end_s = _find_paging_end(each for own in rest for each in own)
-        reports.append(Report(code, f"those of {len(rest)} more principals end later", expires_s=end_s))
+        text = f"the credentials of {count_of(len(rest), 'more principal')} will also expire soon"
+        reports.append(Report(code, text, expires_s=end_s))
     return reports
 
 

@@ -41,7 +41,7 @@ def check_capitals(state: State, where: str, pattern: str) -> str:
 def describe_ownerless(count: int) -> str:
     """The warning about KMIP objects that rules with `own_keys` do not cover."""
     return (
-        f"KMIP objects without a creator: {count}; no rule with --own-keys covers them. "
+        f"KMIP objects without a creator: {count}; no rule with --own-keys lets a client use them. "
         "Assign one with `qkms keys update KEY --creator PRINCIPAL`"
     )
 
@@ -67,7 +67,7 @@ def check_shared_objects(
     if not names:
         return []
     named = ", ".join(sorted(names)[:MAX_NAMED]) + (" and more" if len(names) > MAX_NAMED else "")
-    return [f"KMIP objects are open to several principals by {named}; limit each to its own with --own-keys"]
+    return [f"KMIP objects are open to several principals by {named}, which should have --own-keys"]
 
 
 def is_unconditional(rule: Rule) -> bool:

@@ -126,7 +126,7 @@ def describe_refusal(certificate: CertificateId, record: RevocationRecord) -> st
     remedy = "get a new one from its own CA" if certificate.platform else "ask an operator for a new one"
     if certificate.generation:
         remedy = "log in with a new token"
-    return f"{_describe(certificate, record)}; {remedy}"
+    return f"{describe_revocation(certificate, record)}; {remedy}"
 
 
 def explain_peer_refusal(view: View, chain: Chain, principal: str) -> str:
@@ -140,11 +140,12 @@ def explain_peer_refusal(view: View, chain: Chain, principal: str) -> str:
     with view() as state:
         for record in find_revocations(state, certificate):
             if node_id in state.members or record.selector.principal != node_principal(node_id):
-                return _describe(certificate, record)
+                return describe_revocation(certificate, record)
     return ""
 
 
-def _describe(certificate: CertificateId, record: RevocationRecord) -> str:
+def describe_revocation(certificate: CertificateId, record: RevocationRecord) -> str:
+    """Says when the certificate or its CA was revoked."""
     when = f"{datetime.fromtimestamp(record.revoke_ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
     what = "the CA of certificate" if record.selector.issuer and not record.selector.serial else "certificate"
     return f"{what} {certificate.serial} of {certificate.principal or 'this client'} was revoked on {when}"

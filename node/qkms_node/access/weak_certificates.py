@@ -97,6 +97,7 @@ class WeakCertificates:
             return []
         more = f", and {len(named) - MAX_NAMED} more" if len(named) > MAX_NAMED else ""
         return [
-            f"rpc.listen accepts weak client certificates: {', '.join(named[:MAX_NAMED])}{more}; give those "
-            f"clients {REMEDY}, then set tls.refuse_weak_certificates = true"
+            "clients call rpc.listen with weak certificates, which an attacker might forge: "
+            f"{', '.join(named[:MAX_NAMED])}{more}. Give those clients {REMEDY}, then set "
+            "tls.refuse_weak_certificates = true"
         ]

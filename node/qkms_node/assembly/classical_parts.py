@@ -9,7 +9,7 @@ from typing import NamedTuple
 from cryptography import x509
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.findings import STILL_CLASSICAL, Report
+from qkms.findings import RECORDING_RISK, STILL_CLASSICAL, Report
 from qkms.fs.atomic import Stamp, stamp
 from qkms.fs.pem import read_pem
 from qkms.pki.algorithms import has_ml_dsa_key, requires_ml_dsa
@@ -45,13 +45,13 @@ def check_classical_parts(
     parts = [*_list_certificates(config), *_describe_issuers(issuers)]
     for kme, group in sorted(groups):
         if group not in HYBRID_GROUPS:
-            parts.append(f"the key exchange with KME {kme} ({group}), so a recording later yields its QKD keys")
+            parts.append(f"the key exchange with KME {kme} ({group}){RECORDING_RISK}")
     if parts:
         yield Report("still-classical", f"{STILL_CLASSICAL}: {'; '.join(dict.fromkeys(parts))}", STILL_CLASSICAL)
 
 
 def _describe_move(config: Config) -> str:
-    text = "tls.ca has a classical CA beside the ML-DSA one, so identities can still be forged"
+    text = "tls.ca has a classical CA beside the ML-DSA one, so a quantum computer could still forge identities"
     with suppress(OSError):
         if keeps_key(config.tls) and _inspect(config.tls.certificate).has_classical_key:
             return f"{text}; the node's key is read-only, so you must replace it"

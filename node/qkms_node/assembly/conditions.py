@@ -6,7 +6,7 @@ docs/internals/guarantees.md lists all conditions. A development cluster meets f
 from collections.abc import Iterator, Mapping, Sequence
 from heapq import nsmallest
 
-from qkms.findings import Report, report_all
+from qkms.findings import Report, join_with_and, report_all
 from qkms.pki.development import is_development_ca
 from qkms_node.access.rule_warnings import MAX_WARNINGS, RuleWarnings
 from qkms_node.assembly.classical_parts import check_classical_parts
@@ -71,7 +71,8 @@ def check_holders(holders: Mapping[str, Sequence[str]], foreign: tuple[str, ...]
         foreign: The prefixes of principals that can never administer, which are not reported.
     """
     for pattern in nsmallest(MAX_WARNINGS, (each for each in holders if not each.startswith(foreign))):
-        yield Report("reserved-permission", f"{pattern} is no operator, but may {', '.join(holders[pattern])}")
+        text = f"{pattern} is not an operator, but has permission for {join_with_and(holders[pattern])}"
+        yield Report("reserved-permission", text)
 
 
 def check_witnesses(state: State) -> list[Report]:
@@ -80,7 +81,7 @@ def check_witnesses(state: State) -> list[Report]:
     witnesses = sorted(voting.intersection(get_declaration(state).witnesses))
     if not witnesses or 2 * len(witnesses) < len(voting):
         return []
-    text = f"of {len(voting)} voters, {len(witnesses)} are witnesses ({', '.join(witnesses)})"
+    text = f"witnesses have {len(witnesses)} of the {len(voting)} votes ({', '.join(witnesses)})"
     return [Report("too-many-witnesses", f"{text}, so the ledger's time depends on their clocks")]
 
 

@@ -44,8 +44,8 @@ def list_unusable_files(config: Config) -> Iterator[Report]:
             # OpenSSL accepts some certificates that our parser rejects, so a complete PEM block is enough.
             has_block = b"CERTIFICATE-----" in read_pem(path).partition(b"-----END")[2]
             if path in leaves and not has_block and not read_validities(path, stamp(path)):
-                yield Report(_CODE, f"{path} has no certificate; it is unknown when the one in use expires")
+                yield Report(_CODE, f"{path} has no certificate, so it is unknown when the one in use expires")
         except FileNotFoundError:
             continue
         except OSError as error:
-            yield Report(_CODE, f"{path} cannot be read: {error.strerror}; it is unknown when it expires")
+            yield Report(_CODE, f"{path} cannot be read ({error.strerror}), so it is unknown when it expires")

@@ -162,9 +162,9 @@ def warnings(config: Config, placed: Config | None = None) -> Iterator[str]:
         yield NO_ADMINISTRATOR
     for report in check_secret_files(config, is_new=not lookup.is_visible(config.node.data_dir / ROOT_STORE)):
         if report.kind.code == "secret-readable":
-            yield report
+            yield f"tls.private_key: {report}"
         elif not is_development_ca(config.tls.ca):
-            yield f"{report}. {report.kind.advice}"
+            yield f"node.data_dir: {report}. {report.kind.advice}"
     yield from find_folder_warnings(config)
     yield from find_start_warnings(placed or config)
     yield from check_configured(config.access.rules, config.access.admin)

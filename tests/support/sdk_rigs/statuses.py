@@ -20,7 +20,10 @@ from qkms_client.types import (
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 ROOT = RootEpoch(2, EpochState.ACTIVE, Grade.QKD_PQC, (), (), NOW, NOW, "")
-NEW_DISK = "its disk is new or was reset to an earlier image; it votes once it has caught up with a leader"
+NEW_DISK = (
+    "its disk is new or was reset to an earlier image, so it does not count for the quorum yet, but it votes "
+    "once it has caught up with a leader"
+)
 RESPONDING = ("up", "sealed", "rootless", "no audit", "new disk", "lagging")
 STATES = (*RESPONDING, "behind nat", "behind nat, lagging", "down", "frozen")
 

@@ -112,10 +112,10 @@ class Clocks:
         self.error_ms = own - right
         self.wrong_peers = {peer for peer, zero in self._zeros.items() if abs(zero + now - right) > AGREE_MS}
         if agreed is None:
-            problem = "no majority of the voters' clocks agrees; set them, or scheduled actions may run late"
+            problem = "no majority of the voters' clocks agrees, so scheduled actions may run late"
         elif agreed != own:
             way = "ahead of" if own > agreed else "behind"
-            problem = f"this node's clock is {abs(own - agreed) // 1000} s {way} most voters'; set it"
+            problem = f"this node's clock is {abs(own - agreed) // 1000} s {way} those of most voters"
         else:
             problem = ""
         if bool(problem) != bool(self.problem):

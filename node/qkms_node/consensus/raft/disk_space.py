@@ -53,9 +53,10 @@ class DiskSpace:
 
     @property
     def problem(self) -> str:
-        """What the operator should do, in words; empty if the disk has enough space."""
+        """The warning for the operator; empty if the disk has enough space."""
         if not self.is_short:
             return ""
         floor = self._core.limits.free_floor_bytes // _MIB
-        effect = "as leader it refuses writes" if self.full else f"as leader it refuses writes below {floor} MiB"
-        return f"this node's data disk has only {self.free // _MIB} MiB left: free space there; {effect}"
+        effect = "it refuses writes" if self.full else f"it will refuse writes below {floor} MiB"
+        problem = f"this node's data disk has only {self.free // _MIB} MiB left"
+        return f"{problem}. While it is the leader, {effect}, so free space there"

@@ -15,6 +15,7 @@ import structlog
 
 from qkms.audit import HEAD_BYTES, AuditBroken, Head, head_of
 from qkms.findings import Report, report_all
+from qkms.plurals import count_of
 from qkms_node.audit.archive import compress, remove
 from qkms_node.audit.budget import (
     DAY_S,
@@ -206,8 +207,8 @@ class Retention:
 def describe_days_left(days: float) -> str:
     """The warning of a node without a budget."""
     return (
-        f"the audit log fills this node's disk in about {math.ceil(days)} days; give it a budget with "
-        "audit.max_bytes (docs/operate/audit.md#the-budget)"
+        f"the audit log fills this node's disk in about {count_of(math.ceil(days), 'day')}, because "
+        "audit.max_bytes sets no limit"
     )
 
 
@@ -219,16 +220,16 @@ def describe_shortage(room: int) -> str:
 def describe_deleted_file(name: str) -> str:
     """The warning after an open file was restored."""
     return (
-        f"somebody deleted, renamed or replaced the open audit file {name}, and the node wrote it again; find out "
-        "who, such as logrotate, and run qkms audit verify. A restart clears this warning"
+        f"somebody deleted, renamed or replaced the open audit file {name}, and the node wrote it again. To check "
+        "that no record is lost, run `qkms audit verify`. A restart clears this warning"
     )
 
 
 def describe_truncated_file(name: str) -> str:
     """The warning after an open file has lost records."""
     return (
-        f"somebody truncated the open audit file {name}, so records are lost; find out who, such as logrotate, "
-        "and keep any copy. qkms audit verify names the first missing record. A restart clears this warning"
+        f"somebody truncated the open audit file {name}, so records are lost. Keep any copy of it. To find the "
+        "first missing record, run `qkms audit verify`. A restart clears this warning"
     )
 
 

@@ -97,7 +97,7 @@ class Branching:
             branches = list_branches([Place(self.own.marks, 0, 0), *(place for _, place in foreign.values())])
             for branch in branches:
                 if branch.marks == self.own.marks and len(branches) > 1:
-                    problem += f"; this cluster's is {branch.id}"
+                    problem += f", and this cluster's is {branch.id}"
             yield Report("backup-forked", problem, str(self._backups.path))
 
     async def mark_start(self) -> None:

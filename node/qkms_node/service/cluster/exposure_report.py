@@ -7,7 +7,8 @@ from itertools import takewhile
 
 import msgspec
 
-from qkms.findings import Report, report_all
+from qkms.findings import Report, join_with_and, report_all
+from qkms.plurals import count_of, pluralise
 from qkms_node.access.guard import Guard
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
@@ -95,7 +96,7 @@ def list_warnings(state: State) -> list[Report]:
     if removed := exposure.get_exposure(state).removed_set:
         return report_all(
             "recovery-interrupted",
-            f"recovery set {removed} was removed, and its replacement has not finished: no shares recover the "
+            f"recovery set {removed} was removed, and its replacement has not finished. No shares can recover the "
             f"root, and no backup is scheduled; run `qkms recovery init --replace {removed} --out-dir DIR`",
         )
     if not roots or not exposure.is_recorded(state):
@@ -104,15 +105,15 @@ def list_warnings(state: State) -> list[Report]:
     if recovery is None:
         cause = "a backup or an earlier recovery key has it under ML-KEM and X25519 alone"
         remedy = "use clients of 0.4.0 or later for backups, and run `qkms root rotate`"
-        return [] if exposure.find_safe_epoch(state) else [Report(EXPOSED, f"{lost}: {cause}; {remedy}")]
+        return [] if exposure.find_safe_epoch(state) else [Report(EXPOSED, f"{lost}, because {cause}; {remedy}")]
     remedy = f"run `qkms recovery init --replace {recovery.set_id} --out-dir DIR` with the profile of your site"
     if not recovery.secret:
         cause = f"recovery set {recovery.set_id} has no recovery secret"
-        return [Report(EXPOSED, f"{lost} or later ones: {cause}; {remedy}")]
+        return [Report(EXPOSED, f"{lost} or later ones, because {cause}; {remedy}")]
     if not exposure.has_safe_secret(state):
         return report_all(
             EXPOSED,
-            f"{lost} or later ones: a client before 0.4.0 has exposed the secret of recovery set "
+            f"{lost} or later ones, because a client before 0.4.0 has exposed the secret of recovery set "
             f"{recovery.set_id} (expose_roots in the audit log); upgrade that client, and {remedy}",
         )
     if exposure.has_used_secret(state):
@@ -128,11 +129,12 @@ def describe_keys(epoch: int, count: int, key_ids: list[str]) -> str:
     """The warning about `count` keys that need a rotation."""
     names = [f"keys/{key_id}" for key_id in key_ids[:MAX_NAMED]]
     if count > len(names):
-        names.append(f"{count - len(names)} {'more' if names else 'keys'} (qkms root show lists them)")
-    return (
-        f"keys were exposed with the roots up to epoch {epoch}, and QKD does not protect their current versions; "
-        f"rotate {', '.join(names)}"
+        names.append(count_of(count - len(names), "more key" if names else "key"))
+    text = (
+        f"QKD does not protect the current {pluralise(count, 'version')} of {join_with_and(names)}, because the "
+        f"roots up to epoch {epoch} were exposed by a copy without QKD protection"
     )
+    return text + (". For the list, run `qkms root show`" if count > len(key_ids[:MAX_NAMED]) else "")
 
 
 def _find_end_ms(state: State) -> int:

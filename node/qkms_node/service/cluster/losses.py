@@ -52,7 +52,8 @@ FOR_WITNESS = (
     "qkms-node accept-loss --of-witness --yes"
 )
 _UNRECORDED = (
-    "this witness has accepted a loss, but no new history has begun, so version numbers may be given twice"
+    "this witness has accepted a loss of data, but the cluster has not recorded it, so a new key version may get "
+    "the number of a lost one"
 )
 
 

@@ -69,7 +69,7 @@ class Rejoining:
                 f"node should bootstrap a new one, delete {path} and restart it"
             ) + (f". Besides, {missing}" if missing else "")
         if missing:
-            return f"this node waits for a leader: {missing}"
+            return f"this node waits for a leader. {missing}"
         if current and unlisted != self._saved:
             try:
                 await asyncio.to_thread(save_members, self._config, unlisted)

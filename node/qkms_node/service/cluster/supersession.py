@@ -183,10 +183,10 @@ class Supersession(Fence):
 
     def _explain_stop(self, claim: Claim) -> str:
         return (
-            f"this node neither votes nor serves keys, because {describe_claim(claim)}. Its data is intact. Save "
-            "the keys that only this side has (qkms backup save FILE --node ID --allow-superseded; without a "
-            "recovery key, add --passphrase and run it on this node's machine). Erase it only once the other "
-            "side serves all keys. To go on with this side instead, run qkms-node keep-history"
+            f"this node neither votes nor serves keys, because {describe_claim(claim)}. Its data is intact. To "
+            "save the keys that only this side has, run `qkms backup save FILE --node ID --allow-superseded`. "
+            "Without a recovery key, add --passphrase and run it on this node's machine. To go on with this side "
+            "instead, run `qkms-node keep-history`"
         )
 
 

@@ -88,6 +88,6 @@ def describe_choice(witness: str, node_id: str) -> str:
     """The warning of a node that cannot be elected, because a witness has a longer log."""
     return (
         f"the witness {witness} has log entries that {node_id} lacks, so no leader can be elected. Wait for the "
-        f"voters that are down; or, if nobody has tampered with {witness}, let it lead once: run qkms-node "
-        f"trust-witness on the machine of {node_id}. Neither loses a write"
+        f"voters that are down. If nobody has tampered with {witness}, you can instead let it lead once: on the "
+        f"machine of {node_id}, run `qkms-node trust-witness`. Neither way loses a write"
     )

@@ -89,7 +89,8 @@ class ErasureCheck:
     def list_findings(self) -> Iterator[Report]:
         """Reports the KMEs that failed the test, and those that gave it no answer."""
         for kme in sorted(self._keeping):
-            effect = "so a node's folder and access to that KME open the fresh keys that were delivered"
+            effect = "so a thief with a node's folder and access to that KME could recover past fresh keys"
             yield Report("kme-keeps-keys", f"KME {kme} delivers a collected key again, {effect}")
         for kme in sorted(self._untested.keys() - self._keeping):
-            yield Report("kme-erasure-unknown", f"KME {kme} could not be tested: {self._untested[kme]}")
+            text = f"this node could not test whether KME {kme} erases delivered keys: {self._untested[kme]}"
+            yield Report("kme-erasure-unknown", text)

@@ -15,6 +15,7 @@ import structlog
 
 from qkms.durations import describe_duration
 from qkms.findings import Report
+from qkms.plurals import count_of
 from qkms_node.errors import QkmsError
 from qkms_node.keys.errors import WrapRejected
 from qkms_node.keys.hierarchy.sae_key import ShareBinding, unwrap_share, wrap_share
@@ -216,7 +217,7 @@ class FreshKeys:
         """Reports whatever keeps encryptors from getting fresh keys, or those keys from having their guarantee."""
         failed_s, problem = self._last_failure
         if time.monotonic() - failed_s < REPORTED_S:
-            effect = "were refused keys" if self.is_required else "got keys under the root alone"
+            effect = "were refused keys" if self.is_required else "got keys that only the root protects"
             yield Report("encryptors-without-qkd", f"encryptors {effect}, because {problem}")
         failed_s, text = self._last_undelivered
         if time.monotonic() - failed_s < REPORTED_S:
@@ -239,8 +240,9 @@ class FreshKeys:
                 outlook = "it is too early to say how long they last"
             else:
                 minutes = max(1, round(stock.lasts_s / 60))
-                outlook = f"they last about {describe_duration(60 * minutes)} at the demand since then"
-            text = f"{link}: it went down, and {stock.keys:,} stored keys are left for encryptors; {outlook}"
+                outlook = f"they last about {describe_duration(60 * minutes)} at the current demand"
+            left = count_of(stock.keys, "stored key", spec=",")
+            text = f"{link}: an outage has left {left} for encryptors; {outlook}"
             yield Report("encryptors-on-stock", text, link)
 
     def _choose_receivers(self, site: str) -> tuple[list[str], list[str]]:

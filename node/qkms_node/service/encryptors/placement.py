@@ -67,7 +67,7 @@ class Placement:
             return
         for site in sorted(self.sites.keys() - topology.sites.keys()):
             text = f"northbound.sites lists {site}, but the cluster has only {', '.join(topology.sites)}"
-            yield Report("encryptor-sites", text)
+            yield Report("encryptor-sites", f"{text}. The encryptors of an unknown site get no fresh keys")
         for pair in combinations(sorted(self.sites.keys() & topology.sites.keys()), 2):
             if not any(set(link.sites) == set(pair) for link in topology.links):
                 text = f"no QKD link joins {' and '.join(pair)} directly, so their encryptors get no fresh keys"

@@ -174,7 +174,7 @@ class IssuerKeys:
         effect = "its logins fail at this node"
         if end_ms > self._now_ms():
             effect = f"its last keys serve until {datetime.fromtimestamp(end_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC"
-        return f"the keys of issuers/{view.issuer_id} cannot be fetched, and {effect}: {view.failure}"
+        return f"the keys of issuers/{view.issuer_id} cannot be fetched, and {effect}; {view.failure}"
 
     def _list_issuers(self) -> list[IssuerRecord]:
         with self._store.view() as state:

@@ -19,7 +19,9 @@ from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.service.ledger.store import LedgerStore
 
 RETRY_AFTER_S = 0.5
-AWAITING = "the cluster serves no keys until a backup is restored (qkms backup restore; see cluster.await_restore)"
+AWAITING = (
+    "the cluster serves no keys until a backup is restored with `qkms backup restore` (cluster.await_restore)"
+)
 
 FOR_NEW_OPERATORS = frozenset(f"ClusterService/{each}" for each in ("Unseal", "PrepareRestore", "RestoreBackup"))
 SERVED_BEFORE_RESTORE = frozenset(

@@ -34,8 +34,8 @@ def explain_exposure(state: State, topology: Topology) -> str:
         return ""
     who = f"the removed {', '.join(removed)}" if removed else "a removed node"
     return (
-        f"root epoch {active.epoch} is known to {who}, and new key versions go under it until it is replaced; "
-        "qkms root show says what the next root waits for"
+        f"root epoch {active.epoch} is known to {who}. Until it is replaced, even new key versions are wrapped "
+        "with a root that is known outside the cluster"
     )
 
 

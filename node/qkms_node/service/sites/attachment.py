@@ -108,7 +108,10 @@ class Attachment:
             is_recorded = has_sites(state) and self._node_id in state.members
         found = [f"the sites in [cluster] are ignored: {unfit}; declare them with qkms sites"] if unfit else []
         if is_recorded and is_witness and self._node_id not in topology.witnesses:
-            found.append("this node is configured as a witness, but was not added as one; remove and add it")
+            found.append(
+                "this node is configured as a witness, but was not added as one, so the cluster expects it to "
+                "hold the root. Remove it, and add it again as a witness"
+            )
         reports = report_all("sites-differ", *found)
         if is_recorded and not is_witness:
             reports += report_all("root-policy", *self._compare_policies(topology))
@@ -118,11 +121,11 @@ class Attachment:
         return reports
 
     def _list_shared_kmes(self) -> Iterator[Report]:
-        effect = "seed no root" if self._allow_shared_kme is False else "still count as QKD keys"
+        effect = "are not used for the root" if self._allow_shared_kme is False else "still count as QKD keys"
         for peer in sorted(self._links.peers):
             if self._links.list_shared_kmes(peer):
                 link = name_link(self._node_id, peer)
-                text = f"{link}: one KME answers at both ends; its keys cross no QKD link, and {effect}"
+                text = f"{link}: one KME answers at both ends, so its keys cross no QKD link, and {effect}"
                 yield Report("shared-kme", text, link)
 
     def _find_terms(self, topology: Topology, peer: str, is_strict: bool) -> LinkTerms | None:
@@ -186,7 +189,7 @@ class Attachment:
                 "configure all nodes alike, or set one policy for all (qkms root policy)"
             )
         elif self._configured is RootPolicy.PQC_ONLY:
-            yield f"root.policy: with pqc_only this node uses no KME, but the cluster has {policy}; change it"
+            yield f"root.policy: with pqc_only this node uses no KME, but the cluster has {policy}"
 
     def _find_missing_kmes(self, topology: Topology) -> Iterator[str]:
         site = topology.site_of[self._node_id]
@@ -197,8 +200,9 @@ class Attachment:
         for link in topology.declaration.links or ():
             if site in link.sites and (kme := link.kmes[link.sites.index(site)]) not in present:
                 yield (
-                    f"the link {' - '.join(link.sites)} needs KME {kme}, which no node in {site} has; "
-                    "add it to [qkd], or correct the link (qkms sites link, or qkms sites unlink with --kme)"
+                    f"the link {' - '.join(link.sites)} needs KME {kme}, which no node in {site} has, so that "
+                    "KME supplies no keys. Add it to [qkd], or correct the link with `qkms sites link` or "
+                    "`qkms sites unlink --kme`"
                 )
 
 

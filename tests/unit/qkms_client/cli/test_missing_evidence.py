@@ -144,7 +144,7 @@ NODE_CASES = [
     (errors, "partner.pem", fail_to_read, "partner.pem: cannot be read"),
     (errors, "partner.pem", inflate, "partner.pem: cannot be read"),
     (errors, "data", fail_to_read, "Too many levels of symbolic links"),
-    (check_secret_files, "seal.key", fail_to_read, "cannot tell whether its disk also holds seal.key_file"),
+    (check_secret_files, "seal.key", fail_to_read, "cannot tell whether its data disk also holds the seal's key"),
 ]
 
 

@@ -24,8 +24,8 @@ def status(node, **fields):
 def test_link_alarms_of_older_nodes_are_listed_once_and_the_worst_first():
     view = View(reports={"a": [link("a", "b", (3, 3), (4, 1))], "b": [link("b", "a", (3, 6), (5, 4))]})
     view.nodes = {node: status(node, version="0.3.0") for node in "ab"}
-    shown = [(each.name, each.message) for each in list_findings(view, None)]
-    assert shown == [("qber-high", "link a - b: b 3"), ("store-low", "link a - b: b 5")]
+    shown = [(each.name, each.message.partition(".")[0]) for each in list_findings(view, None)]
+    assert shown == [("qber-high", "on link a - b, b 3"), ("store-low", "on link a - b, b 5")]
     view.nodes = {node: status(node, version="0.4.0") for node in "ab"}
     assert list_findings(view, None) == []
 

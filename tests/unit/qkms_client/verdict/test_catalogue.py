@@ -44,23 +44,24 @@ def test_every_code_is_raised_somewhere():
 
 def test_a_code_of_a_later_release_keeps_its_severity_but_declares_no_outage():
     verdict = judge(reporting(("clock", 2, "late"), ("new-code", 9, "text")), NOW, CALLER)
-    assert (verdict.level, verdict.headline.partition(";")[0]) == (Level.WARNING, "ALARM: new-code")
+    assert (verdict.level, verdict.headline.partition(".")[0]) == (Level.WARNING, "ALARM: new-code")
 
 
 def test_the_headline_names_a_revoked_certificate_rather_than_the_lag_that_it_causes():
     revoked = NodeFinding("certificate-revoked", 2, "certificate 01 was revoked")
     verdict = judge(at("n3", three("up", "up", "lagging"), findings=(revoked,)), NOW, CALLER)
     assert [each.name for each in verdict.findings] == ["certificate-revoked", "site-not-served", "node-lagging"]
-    assert verdict.headline.endswith("a node's certificate is revoked")
+    assert verdict.headline.startswith("WARNING: a node's certificate is revoked. Even so, ")
 
 
 @pytest.mark.parametrize(
-    ("causes", "text"), [(("cut", "cut"), "cut"), (("cut", "no response"), "at n1, cut; at n2, no response")]
+    ("causes", "text"),
+    [(("cut", "cut"), "cut. {}."), (("cut", "no response"), "at n1, cut. {}. At n2, no response.")],
 )
 def test_both_ends_of_a_link_give_one_finding_with_the_cause_of_each(causes, text):
     one, other = (NodeFinding("link-down", 3, f"link n1 - n2: {cause}", "link n1 - n2") for cause in causes)
     [finding] = judge(at("n2", at("n1", three(), findings=(one,)), findings=(other,)), NOW, CALLER).findings
-    assert finding.message == f"n1, n2: link n1 - n2: {text}"
+    assert finding.message == "n1, n2: on link n1 - n2, " + text.format(CATALOGUE["link-down"].consequence)
 
 
 def test_an_epoch_in_use_needs_a_running_holder():

@@ -68,8 +68,9 @@ def test_one_hint_names_each_classical_part_of_any_node_once(init, tmp_path):
     verdict = judge(responses, NOW, CALLER)
     assert verdict.level is Level.OK
     assert [each.message for each in verdict.findings] == [
-        "n1, n2: still classical: the trust domain other.example; the tokens of issuer ci; "
-        "the key exchange with KME partners/b (x25519), so a recording later yields its QKD keys"
+        "n1, n2: only classical cryptography protects the trust domain other.example, the tokens of issuer ci and "
+        "the key exchange with KME partners/b (x25519). A future quantum computer could break that protection. "
+        "A recording of the connection to such a KME would then reveal its QKD keys."
     ]
 
 

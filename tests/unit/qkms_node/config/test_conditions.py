@@ -95,7 +95,7 @@ def test_a_credential_without_a_tpm_counts_as_on_the_disk(home, move_away, monke
 def test_check_warns_before_the_node_has_created_its_seal_key(home):
     (home / "seal.key").unlink()
     done = CliRunner().invoke(main, ["check", "--config", str(home / "node.toml")])
-    assert (done.exit_code, "warning: node.data_dir: its disk also holds seal.key_file" in done.stderr) == (
+    assert (done.exit_code, "warning: node.data_dir: a stolen data disk would open every key" in done.stderr) == (
         0,
         True,
     )
@@ -134,7 +134,7 @@ def test_only_a_development_cluster_is_exempt(home, tmp_path):
 def test_a_weaker_setting_is_named(home, sections, code, field):
     assert not list(check_safeguards(configure(home, STRICT)))
     [report] = check_safeguards(configure(home, sections))
-    assert (report.kind.code, report.partition(":")[0]) == (code, field)
+    assert (report.kind.code, report.split()[0].rstrip(":")) == (code, field)
 
 
 def test_a_learned_baseline_is_named(home):
@@ -157,11 +157,16 @@ def test_reserved_permissions_of_others_are_reported_until_denied():
         warnings.collect()
         return list(check_holders(warnings.reserved_holders, ("spiffe://spire/",)))
 
-    assert report() == (always := ["script is no operator, but may cluster.add, roles.delete, roles.update"])
+    assert report() == (
+        always := ["script is not an operator, but has permission for cluster.add, roles.delete and roles.update"]
+    )
     world.do(c.CreatePolicy(request(), "p", "", (allow := RuleRecord(("backup.*", "tokens.*"), ("*",)),)))
     assert report() == always
     world.do(c.CreateRole(request(), "r", "", (service,), ("p",)))
-    assert report() == [*always, f"{service} is no operator, but may backup.restore, backup.save, tokens.create"]
+    assert report() == [
+        *always,
+        f"{service} is not an operator, but has permission for backup.restore, backup.save and tokens.create",
+    ]
     deny = RuleRecord(("backup.restore", "backup.save", "tokens.create"), ("*",), effect="deny")
     world.do(c.UpdatePolicy(request(), "p", 0, "", (allow, deny)))
     assert report() == always
