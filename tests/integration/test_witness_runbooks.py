@@ -68,7 +68,7 @@ def follow_everyday_guides(shell):
     encrypt = "qkms --profile billing/profile.toml encrypt pay.cards --base64 --consistency linearizable"
     shell.run(f"{encrypt} --context tenant=7", typed="4111")
     shell.run(encrypt, typed="4111", status=REFUSED)
-    follow(shell, AUDIT, "Query and verify", "Read a record", "See who changed a key", "Check for tampering")
+    follow(shell, AUDIT, "See who used a key", "Read a record", "See who changed a key", "Check for tampering")
     follow(shell, ACCESS, "Updates that widen access", "Grants", "Tenants", "Tokens")
     follow(shell, MONITORING, "Health checks")
     shell.wait_until_shown("grep -h PERMISSION_DENIED example/*/server.log", MONITORING, "The log")

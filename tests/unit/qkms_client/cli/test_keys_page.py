@@ -49,6 +49,8 @@ async def test_a_key_is_created_rotated_retired_and_imported(tmp_path, monkeypat
         monkeypatch.setenv("QKMS_PROFILE", str(write_profile(node.profile(), tmp_path / "profile.toml")))
         for heading in SECTIONS:
             lines = split_commands("".join(read_blocks(PAGE, heading)))
+            if heading == "Rotate a key":
+                lines += split_commands(*read_blocks(PAGE, "Rotate a key automatically"))
             if heading == "Retire a version":
                 lines.append(f"{lines[0]} --quiet 1s")  # in place of a day
             require_shown(PAGE, heading, "".join([await asyncio.to_thread(type_line, line) for line in lines]))

@@ -171,3 +171,17 @@ def test_json_is_printed_if_the_option_is_before_or_after_the_command():
 def test_a_term_of_the_field_finds_its_guide_among_the_first_three(term, guide):
     found = json.loads(docs("--json", term))
     assert f"docs/{guide}.md" in [each["section"].partition("#")[0] for each in found[:3]]
+
+
+@pytest.mark.parametrize(
+    ("question", "section"),
+    [
+        ("rotate a key automatically", "develop/keys.md#rotate-a-key-automatically"),
+        ("who used a key", "operate/audit.md#see-who-used-a-key"),
+        ("the fibre is cut", "qkd/policy.md#when-a-link-is-down"),
+        ("test without a cluster", "develop/testing.md#testing-your-service"),
+        ("we lost two of three servers", "operate/recovery.md#servers-or-data-are-lost"),
+    ],
+)
+def test_a_common_question_finds_its_answer_first(question, section):
+    assert json.loads(docs("--json", question))[0]["section"].startswith(f"docs/{section}")
