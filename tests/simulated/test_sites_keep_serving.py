@@ -73,7 +73,7 @@ async def test_a_rotation_waits_for_a_site_whose_kme_is_silent(sim, is_noticed):
         assert len(sim.truth.roots) == (1 if is_noticed else 2), "no further epoch and key is spent"
         assert "site c would stop serving keys: at node-3, KME kme-c" in await read_seeding(sim, "node-1")
         (warning,) = await list_findings(sim, "root-waiting")
-        assert "Site c would stop serving keys" in warning
+        assert "If the new root were activated now, site c would stop serving keys" in warning
     await require_rewrapped(sim, encrypted)
 
 
@@ -86,7 +86,7 @@ async def test_the_warning_names_the_sites_that_a_leader_with_a_silent_kme_canno
         await sim.operator.rotate_root()
         await asyncio.sleep(NOTICE_S)
         (warning,) = await list_findings(sim, "root-waiting")
-        assert "waits for site b, site c: " in warning
+        assert "waits for site b, site c. " in warning
 
 
 @simulated(sites=CHAIN, policy="prefer_qkd")

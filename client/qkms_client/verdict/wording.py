@@ -29,6 +29,7 @@ _REWORDINGS = {
     rf"(KME \S+|(?<!\S)/\S+): {_VERB}": r"\1 ",
     rf": {_VERB}": "; it ",
     r": ((?:/|https?://)\S+): (.+?)(?=[;.] |$)": r'; the error at \1 is "\2"',
+    r"[:;] (site \S+ would stop serving keys): ": r"; if the new root were activated now, \1; ",
     r"\bat (\S+), (KME \S+): ": r"at \2 of \1, ",
     r"(?<=[:;,] )(KME \S+): ": r"at \1, ",
     r"; run: (qkms .*)$": r"; run `\1`",
