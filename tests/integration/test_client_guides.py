@@ -105,7 +105,7 @@ def test_files_are_counted_and_rewrapped(shell, tmp_path, monkeypatch):
     monkeypatch.setenv("QKMS_PROFILE", str(shell.folder / PROFILE))
     monkeypatch.chdir(tmp_path)
     Path("dump.sql").write_text("SELECT 1;")
-    type_block(shell, *read_blocks(page, "Files"))
+    type_block(shell, *read_blocks(page, "Encrypting files"))
     require_shown(page, heading, type_block(shell, *read_blocks(page, heading)))
 
 
