@@ -20,3 +20,20 @@
 - name: Check that the libraries are complete and intact
   ansible.builtin.command: {cmd: "{{ pip_install }} --dry-run --ignore-installed", chdir: /opt/qkms/staged}
   changed_when: false
+# pip renames the old files to ~NAME, and writes INSTALLER and RECORD last. If it dies in between, it never recovers:
+# it takes a partial package for installed, and the metadata in ~kms-* makes a node report the wrong release.
+# A new environment would be simpler, but would lose the extras that the operator has added, such as pkcs11.
+- name: Prepare the commands that install the release
+  ansible.builtin.set_fact:
+    install_release: |
+      sync --file-system /opt/qkms
+      {% if state.needs_repair %}
+      find /opt/qkms/ -name '~*' -prune -exec rm -r {} +
+      for packages in /opt/qkms/lib/*/site-packages; do (
+        cd "$packages"
+        rm -rf qkms-*.dist-info qkms qkms_chaos qkms_client qkms_dev qkms_node qkms_qkd
+        for info in *.dist-info; do [ -s "$info/INSTALLER" ] && [ -s "$info/RECORD" ] || rm -rf "$info"; done
+      ) done
+      {% endif %}
+      {{ pip_install }} {{ '--force-reinstall' if state.needs_repair else '' }}
+      sync --file-system /opt/qkms

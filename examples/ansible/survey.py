@@ -2,14 +2,17 @@
 
 import json
 import platform
+import re
 import socket
 import sys
 import tomllib
 from pathlib import Path
 from subprocess import DEVNULL, call
+from typing import Any
 
 
 def _succeeds(script: str, *arguments: str) -> bool:
+    script = f"PATH=$PATH:/usr/sbin:/sbin; {script}"  # su keeps the path of the user who has logged in
     return call(["/bin/sh", "-c", script, "sh", *arguments], stdout=DEVNULL, stderr=DEVNULL) == 0
 
 
@@ -27,22 +30,49 @@ def _require(condition: object, problem: str) -> None:
         sys.exit(problem)
 
 
+def _parse(text: str, source: object) -> dict[str, Any]:
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        sys.exit(f"{source} is not valid TOML: {error}. Correct it.")
+
+
+def _describe_programs(is_interrupted: bool) -> dict[str, object]:
+    """Returns the installed release, and whether pip has left it incomplete. stage.yml has the repair."""
+    entries = list(Path("/opt/qkms").glob("lib/*/site-packages/*"))
+    packages = [path for path in entries if path.suffix == ".dist-info"]
+    versions = [path.stem.split("-")[1] for path in packages if path.name.startswith("qkms-")]
+    has_leftovers = len(versions) > 1 or any(path.name.startswith("~") for path in entries)
+    is_complete = all((path / "INSTALLER").exists() for path in packages)
+    return {
+        "version": max(versions, key=lambda text: [int(part) for part in re.findall(r"\d+", text)], default="0"),
+        "needs_repair": is_interrupted or has_leftovers or not is_complete,
+    }
+
+
 node, uid, offered_config, offered_certificate, *mounts = json.load(sys.stdin)
 _succeeds("test -d /opt/qkms && flock /opt/qkms true")  # waits for the last step of an interrupted run
 secrets = Path("/etc/qkms", node)
 nodes = {path.parent.name for top in ("/etc", "/var/lib") for path in Path(top).glob("qkms/*/node.tom[l]")}
 runs = _succeeds('systemctl is-active "qkms-node@$1"', node)
 has_ledger = any(Path("/var/lib/qkms").glob("*/*.bootstrapped"))
-is_new = not (runs or has_ledger) and (not nodes or Path("/opt/qkms/installing").exists())
+is_installing, is_upgrading = (Path("/opt/qkms", mark).exists() for mark in ("installing", "upgrading"))
+is_new = not (runs or has_ledger) and (not nodes or is_installing)
+is_same = (secrets / "node.pem").exists() and offered_certificate in (secrets / "node.pem").read_text()
+offered = _parse(offered_config, f"Your {node}/node.toml")
+_require(
+    is_new or is_same or not offered.get("cluster", {}).get("await_restore"),
+    "Your folder is for a restore, but this host still has a node. Check the inventory. If you give that node up, "
+    "move it out of /etc/qkms and /var/lib/qkms (docs/operate/restore.md#reuse-a-host).",
+)
 _require(nodes <= {node}, f"This host has {', '.join(nodes - {node})}. Name each host after its only node.")
 _require(is_new or secrets.exists(), f"This host has a node, but no {secrets}. See docs/operate/ansible.md.")
-config = tomllib.loads(offered_config if is_new else (secrets / "node.toml").read_text())
+config = offered if is_new else _parse((secrets / "node.toml").read_text(), secrets / "node.toml")
 cluster = config.get("cluster", {})
 addresses = {member["id"]: member["raft_address"] for member in cluster.get("members", [])}
-if not is_new:
-    is_same = not offered_certificate or offered_certificate in (secrets / "node.pem").read_text()
+if not is_new and offered:
     _require(is_same, f"This host's {node} is not from your folder. Correct the inventory, or move that folder.")
-elif config:
+elif offered:
     libc, release = platform.libc_ver()
     is_too_old = libc == "glibc" and [int(part) for part in release.split(".")[:2]] < [2, 34]
     _require(not is_too_old, f"This host has glibc {release}, but a node needs 2.34, as in RHEL 9 or Debian 12.")
@@ -56,7 +86,6 @@ elif config:
         _require("nfs" not in kind or _succeeds("command -v mount.nfs"), "Install nfs-common or nfs-utils.")
         _require("=" not in device or _succeeds('findfs "$1"', device), f"This host has no disk {device}.")
 machine = "".join(Path(path).read_text() for path in ("/etc/machine-id", "/proc/sys/kernel/random/boot_id"))
-versions = [path.stem.split("-")[1] for path in Path("/opt/qkms").glob("lib/*/site-packages/qkms-*.dist-info")]
 state = {"is_new": is_new, "runs": runs, "has_ledger": has_ledger, "machine": machine, "cluster": cluster}
-state |= {"version": max(versions, default="0"), "is_upgrading": Path("/opt/qkms/upgrading").exists()}
-print(json.dumps(state | {"addresses": addresses}))
+state |= {"is_upgrading": is_upgrading, "addresses": addresses}
+print(json.dumps(state | _describe_programs(is_upgrading or (is_new and is_installing))))

@@ -1,4 +1,5 @@
 # Upgrades one node at a time. First read the checklist in docs/operate/upgrade.md, and save a backup.
+# With -e qkms_restart=true, it also restarts the nodes that have the release already.
 - name: Survey
   ansible.builtin.import_playbook: survey.yml
   vars: {is_install: false}
@@ -11,6 +12,18 @@
     - name: Refuse a host without a node, and a downgrade
       ansible.builtin.fail: {msg: "This host has {{ 'no node' if state.is_new else 'the newer ' ~ state.version }}. Check the inventory and the release."}
       when: state.is_new or state.version.split('.dev')[0] is version(wanted, '>')
+    - name: Decide what the node needs
+      vars: {is_current: "{{ state.version == wanted and not state.needs_repair }}"}
+      ansible.builtin.set_fact:
+        upgrades: "{{ not is_current }}"
+        restarts: "{{ is_current and qkms_restart | default(false) | bool }}"
+        check_settings: /opt/qkms/bin/qkms-node check --config /etc/qkms/{{ node | quote }}/node.toml
+    - name: Check the settings of every node before the first restart
+      ansible.builtin.command: "{{ check_settings }}"
+      become: true
+      when: qkms_restart | default(false) | bool and not state.needs_repair
+      check_mode: false
+      changed_when: false
     - name: Compare the inventory with the cluster
       when: not qkms_accept_outage | default(false) | bool
       vars:
@@ -27,20 +40,28 @@
           ansible.builtin.fail: {msg: "The inventory must list the hosts of your profile's cluster {{ view.cluster_id }}, and no others: {{ members }}."}
           when: members | sort != groups.qkms | sort or members[node] != state.addresses[node] or view.cluster_id != state.cluster.id
         - name: Refuse a cluster that needs every voter
-          ansible.builtin.fail: {msg: "With fewer than three voters, an upgrade stops the cluster. Accept that with -e qkms_accept_outage=true."}
+          ansible.builtin.fail: {msg: "With fewer than three voters, a restart stops the cluster. Accept that with -e qkms_accept_outage=true."}
           when: view.members | selectattr('role', 'eq', 'VOTER') | list | length < 3
+    - name: Announce the restart
+      ansible.builtin.debug: {msg: "{{ node }} {{ 'would' if ansible_check_mode else 'will' }} restart."}
+      when: restarts
     - name: Stage the release
       ansible.builtin.import_tasks: stage.yml
       become: true
-      when: &is_due state.version != wanted or state.is_upgrading
+      when: upgrades
 
-- name: Upgrade one node at a time
+- name: Upgrade or restart one node at a time
   hosts: qkms
   gather_facts: false
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Upgrade the node
+    # Despite any_errors_fatal, ansible-core 2.14 goes on to the next host after one has become unreachable.
+    - name: End the run if a host has become unreachable
+      vars: {lost: "{{ ansible_play_hosts_all | difference(ansible_play_hosts) }}"}
+      ansible.builtin.fail: {msg: "The connection to {{ lost | join(', ') }} was lost. Bring it back, and run the playbook again."}
+      when: lost | length > 0
+    - name: Upgrade or restart the node
       when: not ansible_check_mode
       block:
         - name: Wait until the cluster can take a node failure
@@ -48,7 +69,7 @@
             cmd: "qkms status --verdict --json | grep '\"node_failures\": [1-9]'" # noqa: risky-shell-pipe
             chdir: "{{ '.' | realpath }}"
           delegate_to: localhost
-          when: [*is_due, state.runs, not qkms_accept_outage | default(false) | bool]
+          when: [upgrades or restarts, state.runs, not qkms_accept_outage | default(false) | bool]
           register: probe
           until: probe.rc == 0
           retries: "{{ qkms_tries | default(24) }}"
@@ -60,12 +81,21 @@
             {{ state.runs | lower }} || ! systemctl is-active "qkms-node@$node" || { echo Somebody has started the node. >&2; exit 1; }
             touch /opt/qkms/upgrading
             systemctl stop "qkms-node@$node"
-            {{ pip_install }} {{ '--force-reinstall' if state.is_upgrading else '' }}
-            /opt/qkms/bin/qkms-node check --config "/etc/qkms/$node/node.toml"
+            {{ install_release }}
+            {{ check_settings }}
             /opt/qkms/share/qkms/examples/systemd/install-node "/etc/qkms/$node" 9<&-
             rm -r /opt/qkms/upgrading /opt/qkms/staged
           become: true
-          when: *is_due
+          when: upgrades
+          changed_when: true
+        - name: Restart the node
+          ansible.builtin.shell: |
+            set -e; exec 9< /opt/qkms; flock 9; unit=qkms-node@{{ node | quote }}
+            {{ check_settings }}
+            [ "$(systemctl show --value --property NeedDaemonReload "$unit")" = no ] || systemctl daemon-reload
+            systemctl restart "$unit"
+          become: true
+          when: restarts
           changed_when: true
         - name: Wait until the node is ready. If it needs a passphrase or PIN, unseal it now
           ansible.builtin.command: /opt/qkms/bin/qkms-node health ready --config /etc/qkms/{{ node | quote }}/node.toml
@@ -75,9 +105,36 @@
           retries: "{{ qkms_tries | default(24) }}"
           changed_when: false
       rescue:
-        - name: End the upgrade
+        - name: End the run
           ansible.builtin.fail:
             msg:
               - "{{ ansible_failed_result.stderr | default('The cluster cannot spare ' ~ node ~ ', so it was not stopped.', true) }}"
               - "{{ lookup('pipe', 'cd ' ~ '.' | realpath | quote ~ '; qkms status --verdict 2>&1 || true').splitlines() }}"
-              - The upgrade has ended at {{ node }}. Correct the cause, and run the playbook again.
+              - The run has ended at {{ node }}. Correct the cause, and run the playbook again.
+
+- name: Check the release that each node reports
+  hosts: qkms
+  gather_facts: false
+  tasks:
+    - name: End a run with --check
+      ansible.builtin.meta: end_host
+      when: ansible_check_mode
+    - name: Ask the nodes
+      ansible.builtin.command: {cmd: qkms status --json, chdir: "{{ '.' | realpath }}"}
+      delegate_to: localhost
+      run_once: true # noqa: run-once[task]
+      register: status
+      changed_when: false
+      failed_when: false
+    # This machine need not reach every node. With qkms_accept_outage, it need not even have the cluster's profile.
+    - name: Compare the releases
+      vars:
+        response: "{{ (status.stdout | default('{}', true) | from_json).get(node, {}) }}"
+        reported: "{{ response.version | default('') if response.cluster_id | default('') == state.cluster.id else '' }}"
+      ansible.builtin.assert:
+        that: reported | replace('-dev', '.dev0') in [wanted, ''] # as a wheel's name spells it
+        success_msg: >-
+          {{ node ~ ' reports qkms ' ~ reported if reported else 'WARNING: qkms status does not reach ' ~ node ~ ', so check its release yourself' }}.
+        fail_msg: >-
+          {{ node }} reports qkms {{ reported }}, but /opt/qkms has {{ wanted }}. Repeat the playbook with -e qkms_restart=true.
+          If that does not help, look for another program in `systemctl cat qkms-node@{{ node }}`.

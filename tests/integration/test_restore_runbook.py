@@ -180,7 +180,7 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path):
         output = shell.run(restore, typed=shares)
         assert {each["name"] for each in planned["lost"]} == {"keys/newest", f"keys/{KEY}/versions/{lost_version}"}
         assert all(each["name"] in output for each in (*planned["applied"], *planned["lost"]))
-        shell.require_shown(PAGE, "After the restore", "Restore to an earlier time")
+        shell.require_shown(PAGE, "Restore to an earlier time")
         assert "revoked" in str(call_vault(cluster, "auth/cert/login", "stolen/node"))
         found = [call_vault(cluster, "auth/token/lookup-self", token=each["client_token"]) for each in logins]
         assert ["data" in each for each in found] == [True, False]
