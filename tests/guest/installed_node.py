@@ -136,6 +136,24 @@ def test_the_node_is_upgraded_and_serves_while_the_nfs_server_is_down(guest):
     wait_for_status(guest, "^OK")
 
 
+def test_the_mounts_of_the_manual_return_at_a_boot(guest):
+    [fstab] = read_blocks("operate/hosts.md", "Mount the data disk and the backup folder")
+    guest.run(f"""
+        systemctl stop {UNIT}
+        cp -a /srv/qkms-backups /srv/qkms
+        umount /mnt/backups /var/lib/qkms
+        e2label "$(findfs LABEL=data)" qkms
+        echo {shlex.quote(fstab)} > /etc/fstab
+        echo '127.0.0.1 files.example.org' >> /etc/hosts
+        echo '/srv/qkms 127.0.0.1(rw,no_subtree_check)' > /etc/exports
+        systemctl enable --no-reload nfs-server
+    """)
+    guest.shut_down()
+    guest.boot()
+    wait_until(guest, "findmnt --types nfs4 /mnt/backups")
+    require_service(guest)
+
+
 def test_a_stopped_node_with_a_tpm_is_checked_and_installed_again(guest):
     guest.run(f"systemctl stop {UNIT}")
     install = read_blocks("operate/seals.md", "A machine with one disk")[0].replace("node-1", "tpm/node-2")

@@ -1,71 +1,78 @@
-"""The playbooks refuse what is unsafe before their first change. `make test-playbooks` runs them to the end."""
+"""The playbooks refuse what is unsafe before their first change. `make test-playbooks` runs them to the end.
 
-import shlex
+Here, the only host is this machine, and `--check` keeps the playbooks from changing it.
+"""
+
 import shutil
-import subprocess
+import sys
+from contextlib import closing
 
 import pytest
 
-from deployments.hosts import open_hosts
 from deployments.installed_programs import BIN
 from deployments.installed_wheel import ROOT
-from deployments.playbooks import SHORT_WAY, Controller, build_environment
-from runbooks.walkthrough import Shell, read_blocks, split_commands
+from deployments.playbooks import read_failures
+from runbooks.walkthrough import Shell
 
 pytestmark = [pytest.mark.slow, pytest.mark.unforked]
 
+ANSIBLE = ROOT / ".tools/ansible/bin"
+INSTALL = "ansible-playbook --check -i example/inventory.ini dist/install.yml"
+# A step on the operator's machine fails if it takes the group's way of becoming root.
+INVENTORY = f"""
+[qkms]
+node-1 ansible_connection=local ansible_become=false qkms_python={sys.executable}
+[all:vars]
+ansible_python_interpreter={sys.executable}
+ansible_become=true
+ansible_become_exe=/bin/false
+"""
+
 
 @pytest.fixture
-def site(tmp_path):
-    """Three bare hosts, and a release without its wheels, which no test here gets as far as copying."""
-    with open_hosts(tmp_path, Shell, BIN) as (shell, hosts, _):
-        ansible = Controller(shell, BIN)
-        shutil.copytree(ROOT / "examples/ansible", tmp_path / "dist")
+def shell(tmp_path):
+    """The operator's terminal, with a release that lacks its wheels."""
+    if not (ANSIBLE / "ansible-playbook").exists():
+        pytest.skip("Ansible is missing: run `make test-tools`")
+    shutil.copytree(ROOT / "examples/ansible", tmp_path / "dist")
+    with closing(Shell(tmp_path, BIN)) as shell:
+        shell.run(f"export PATH=$PATH:{ANSIBLE}\nexport LANG=C.UTF-8\nexport PYTHONWARNINGS=ignore")
         shell.run("echo ./qkms-1.2.3-py3-none-any.whl > requirements.txt && sha256sum *.* > SHA256SUMS", at="dist")
-        shell.run(split_commands(read_blocks("operate/deploy.md", SHORT_WAY)[0])[-1])
-        ansible.write_inventory()
-        for number in (1, 2, 3):
-            hosts.run(number, "true")
-        yield shell, hosts, ansible
-        assert not list(tmp_path.glob("hosts/*/programs/*"))
+        shell.run("qkms-node init --cluster example --node node-1=10.0.0.1")
+        (tmp_path / "example/inventory.ini").write_text(INVENTORY)
+        yield shell
 
 
-def test_ansible_lint_accepts_the_playbooks(tmp_path):
-    folder = shutil.copytree(ROOT / "examples/ansible", tmp_path / "playbooks")
-    command = ["ansible-lint", "--offline", "--strict", "install.yml", "upgrade.yml"]
-    subprocess.run(command, cwd=folder, env=build_environment(tmp_path), stdin=subprocess.DEVNULL, check=True)
+def refuse(shell, options=""):
+    return read_failures(shell.run(f"{INSTALL} {options}", status=2))
 
 
-def test_a_wrong_inventory_an_unreachable_host_and_a_damaged_release_are_refused(site):
-    shell, hosts, ansible = site
-    ansible.write_inventory(("10.0.0.3", "10.0.0.9"))
-    assert "No route to host" in ansible.refuse("install")
+def test_ansible_lint_accepts_the_playbooks(shell):
+    shell.run(f"PATH={ANSIBLE}:$PATH ansible-lint --offline --strict install.yml upgrade.yml", at="dist")
 
-    ansible.write_inventory()
-    hosts.type(1, "mkdir -p /etc/qkms/other; touch /etc/qkms/other/node.toml")
-    hosts.type(2, "systemd-sysusers --inline 'u qkms 700'")
-    shell.run("""sed -i 's/^listen = "10.0.0.3/listen = "192.0.2.3/' example/node-3/node.toml""")
-    messages = ansible.refuse("install")
-    for problem in ("This host has other.", "cannot get the id 861", "lacks the address in the folder node-3"):
-        assert problem in messages
 
+def test_a_damaged_folder_release_or_inventory_is_refused(shell):
+    shell.run("ln -s unmounted example/node-1/kme.key")
+    assert "kme.key" in refuse(shell)
+    shell.run("echo [ >> example/node-1/node.toml")
+    assert "node-1/node.toml is not valid TOML" in refuse(shell)
     shell.run("echo >> dist/requirements.txt")
-    assert "requirements.txt: FAILED" in ansible.refuse("upgrade")
+    assert "requirements.txt: FAILED" in refuse(shell)
+    shell.run("sed -i s/qkms]/kms]/ example/inventory.ini")
+    assert "no hosts in the group qkms" in refuse(shell)
 
 
-def test_a_host_with_an_old_glibc_is_refused(site):
-    _, hosts, ansible = site
+def test_a_host_with_an_old_glibc_is_refused(shell):
     code = "import platform, sys; platform.libc_ver = lambda: ('glibc', '2.28'); exec(sys.argv[1])"
-    script = shlex.quote(f'#!/bin/sh\nexec python3 -Ic "{code}" "$2"')
-    for number in (1, 2, 3):
-        hosts.type(number, f"echo {script} > /etc/old-python; chmod +x /etc/old-python")
-    messages = ansible.refuse("install", "-e", "qkms_python=/etc/old-python")
-    assert "has glibc 2.28, but a node needs 2.34" in messages
+    python = shell.folder / "old-python"
+    python.write_text(f'#!/bin/sh\nexec {sys.executable} -Ic "{code}" "$2"')
+    python.chmod(0o755)
+    assert "has glibc 2.28, but a node needs 2.34" in refuse(shell, f"-e qkms_python={python}")
 
 
-def test_no_second_cluster_is_founded(site):
-    shell, _, ansible = site
-    assert ansible.play("install", "--check").count("would get qkms 1.2.3") == 3
-    assert "The cluster may exist already" in ansible.refuse("install", "--limit", "node-1")
-    shell.run("touch example/node-2/installed")
-    assert "The cluster may exist already" in ansible.refuse("install")
+def test_no_second_cluster_is_founded(shell):
+    assert "would get qkms 1.2.3" in shell.run(INSTALL)
+    shell.run("touch example/node-1/installed")
+    assert "The cluster may exist already. If every node is lost, restore" in refuse(shell)
+    shell.run("qkms-node init --cluster pair --node node-1=10.0.0.1 --node node-2=10.0.0.2")
+    assert "all its hosts in one run: node-1, node-2" in refuse(shell, "-e qkms_cluster=pair")

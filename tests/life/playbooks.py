@@ -1,203 +1,309 @@
-"""Ansible installs the last release on hosts without an index, and upgrades them while a service calls.
+"""Ansible installs the last release on hosts with a real systemd, and then upgrades, restarts and restores it.
 
 `make test-playbooks` runs this before a release. The tests are steps in the life of one cluster, so they run in
-order. The name of this file keeps it out of the other suites.
+order. They use the oldest supported Ansible, except where they ask for the newest. The name of this file keeps it
+out of the other suites.
 """
 
 import json
-import os
 import re
-import shutil
-import signal
-import subprocess
-import sys
 from contextlib import closing
 from importlib.metadata import version
 
 import pytest
 
-from deployments.hosts import open_hosts
-from deployments.installed_wheel import ROOT, UV
-from deployments.playbooks import SHORT_WAY, Controller, list_changed
-from qkms_dev.cluster.waits import NotYet, wait_for
+from deployments.playbooks import SHORT_WAY, Site, finish, list_changed, read_failures
 from real_clusters import released
-from runbooks.walkthrough import Shell, read_blocks, split_commands
+from runbooks.documented_commands import ROOT
+from runbooks.walkthrough import read_blocks, split_commands
 from sdk_programs.attached_service import KEY, LEASED, AttachedService
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1200)]
 
-LAST = "--extra-vars=qkms_release=last"
-IMPATIENT = "--extra-vars=qkms_tries=3"
-WITH_WITNESS = ("node-3 ansible_host=10.0.0.3", "tie-1 ansible_host=10.0.0.4")
-OK = r"^OK: .*can take 1 node failure"
-CREATE, _, _, FINISH, CRONTAB = read_blocks("operate/deploy.md", SHORT_WAY)
+CREATE, INVENTORY, INSTALL, FINISH, CRONTAB = read_blocks("operate/deploy.md", SHORT_WAY)
+ALERT, RENEWAL = re.findall(r"out=.*", CRONTAB)
+OK = "OK: .*can take 1 node failure"
+IMPATIENT = "-e qkms_tries=1"
+RESTART = "-e qkms_restart=true"
+BECOME = ("[qkms:vars]", "[all:vars]\nansible_become=true")
+NODE_3 = "node-3 ansible_host=10.0.0.3"
+REPLACED = (NODE_3, "node-4 ansible_host=10.0.0.4")
+PACKAGES = "/opt/qkms/lib/*/site-packages"
+# The operator starts with the programs of the last release and the playbooks of the new one, and has no sudo.
+PREPARE_DESK = """
+    sudo rm /etc/sudoers.d/admin
+    cp -r /srv/releases/last dist; cd dist
+    cp /srv/releases/new/*.{yml,py} .; sha256sum *.* > SHA256SUMS
+"""
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("playbooks")
-    programs = released.install(released.LAST).parent
-    for name, source in (("last", released.build_files()), ("dist", ROOT / "dist")):
-        pip = [UV, "tool", "run", "--python", sys.executable, "pip"]
-        download = [*pip, "download", "--quiet", "-r", "requirements.txt", "--dest", "wheels"]
-        subprocess.run(download, cwd=shutil.copytree(source, folder / name), check=True)
-    with open_hosts(folder, Shell, programs) as (shell, hosts, _):
-        shell.run(f"mkdir .local && ln -s {programs} .local/bin")
-        shell.run(split_commands(CREATE)[-1])
-        for number in (1, 2, 3, 4):
-            hosts.run(number, "true")
-        yield shell, hosts, Controller(shell, programs)
+    site = Site(tmp_path_factory.mktemp("hosts"))
+    try:
+        site.control("boot", "desk", "files", 1, 2, 3)
+        site.run(PREPARE_DESK)
+        yield site
+    finally:
+        site.control("end")
 
 
 @pytest.fixture(scope="module")
 def service(site):
-    shell, *_ = site
-    shell.run(f"qkms keys create {KEY}\nqkms keys create {LEASED} --allow-leases")
-    profile = shell.folder / "example/operator/profile.toml"
-    with closing(AttachedService(profile, released.install(released.LAST))) as running:
+    site.run(f"qkms keys create {KEY}; qkms keys create {LEASED} --allow-leases; cp -r example/operator service")
+    profile, python = site.home / "service/profile.toml", released.install(released.LAST)
+    with closing(AttachedService(profile, python, prefix=[*site.command, "beside"])) as running:
         running.wait_until_served()
         yield running
 
 
-def read_pids(hosts, *numbers):
-    return [hosts.type(number, "systemctl is-active; cat /run/node.pid") for number in numbers]
+def read_starts(site, *hosts):
+    """Returns the id that systemd has given to each running node's start."""
+    script = "systemctl is-active -q qkms-node@node-{0}; systemctl show -P InvocationID qkms-node@node-{0}"
+    return [site.run(script.format(host), on=host) for host in hosts]
 
 
-def test_a_host_that_is_listed_twice_and_an_inventory_without_the_group_are_refused(site):
-    *_, ansible = site
-    ansible.write_inventory(("10.0.0.3", "10.0.0.2"))
-    assert "Two names" in ansible.refuse("install", LAST)
-    ansible.write_inventory(("[qkms", "[kms"))
-    assert "no hosts in the group qkms" in ansible.refuse("install", LAST)
+def edit_settings(site, host, old, new):
+    site.run(f"sudo sed -i 's/^{old}/{new}/' /etc/qkms/node-{host}/node.toml", on=host)
 
 
-def test_a_folder_that_cannot_be_read_whole_is_refused(site):
-    shell, _, ansible = site
-    ansible.write_inventory()
-    shell.run("ln -s unmounted example/node-3/kme.key")
-    assert "kme.key" in ansible.refuse("install", LAST)
-    shell.run("rm example/node-3/kme.key")
-
-
-def test_a_failed_installation_shows_and_leaves_no_secret(site):
-    shell, hosts, ansible = site
-    ansible.write_inventory()
-    shell.run("sed -i s/^data_dir/data_dri/ example/node-3/node.toml")
-    output = ansible.play("install", LAST, "-vvv", "--diff", fails=True)
-    assert "journalctl --unit qkms-node@node-3" in output
-    assert not re.search(r"(?:[A-Za-z0-9+/]{76}\\n){8}", output), "an encoded folder is in the output"
-    paths = [path for end in ("key", "passphrase") for path in shell.folder.glob(f"example/node-*/*.{end}")]
-    assert len(paths) == 7
-    secrets = [max(path.read_text().splitlines(), key=len) for path in paths]
-    assert not any(secret in output for secret in secrets)
-    for number in (1, 2, 3):
-        patterns = " ".join(f"-e '{secret}'" for secret in secrets)
-        hosts.type(number, f"grep -rlF --exclude=typed {patterns} /tmp /run /dev/shm /root /home", status=1)
-        assert "Ansiball" not in hosts.type(number, "find /tmp /root /home -name 'Ansiball*'")
-
-
-def test_the_installation_continues_a_day_later_and_ends_at_ok(site):
-    shell, hosts, ansible = site
-    hosts.type(3, "date -d yesterday +%s > /etc/qkms/node-3/bootstrap")
-    shell.run("sed -i s/^data_dri/data_dir/ example/node-3/node.toml")
-    shell.run("rm example/node-1/installed")  # as after an interruption
-    assert list_changed(ansible.play("install", LAST)) == ["node-1", "node-3"]
-    shell.run("test -e example/node-1/installed")
-    *commands, check = split_commands(FINISH.replace("/media/safe", "safe"))
-    shell.run("\n".join(commands))
-    shell.wait_until(check, OK)
-    for job in re.findall(r"out=.*", CRONTAB):
-        shell.wait_until(job, r"\A\Z")
-    assert not list_changed(ansible.play("install"))
-    shell.run(f"mkdir again && cd again && {split_commands(CREATE)[-1]}")
-    assert "is not from your folder" in ansible.refuse("install", "-e", "qkms_cluster=again/example")
-
-
-def test_a_stopped_node_is_reported_and_an_erased_host_is_refused(site):
-    shell, hosts, ansible = site
-    hosts.type(3, "systemctl stop qkms-node@node-3")
-    shell.wait_until(re.findall(r"out=.*", CRONTAB)[0], "^WARNING")
-    assert "node-3 is installed, but does not run" in ansible.refuse("install")
-    hosts.destroy(3)
-    hosts.run(3, "true")
-    shell.run("rm safe/node-3/installed")  # as after an installation by hand
-    assert "The cluster may exist already" in ansible.refuse("install", "-e", "qkms_cluster=safe")
-    assert "This host has no node" in ansible.refuse("upgrade")
-
-
-def test_no_node_is_stopped_that_the_cluster_needs(site):
-    shell, hosts, ansible = site
-    before = read_pids(hosts, 1, 2)
-    assert '"The cluster cannot spare node-1' in ansible.play("upgrade", IMPATIENT, "--limit=node-1", fails=True)
-    shell.run("qkms cluster remove node-3 --yes")
-    ansible.write_inventory((WITH_WITNESS[0], ""))
-    assert "qkms_accept_outage" in ansible.refuse("upgrade")
-    assert read_pids(hosts, 1, 2) == before
-
-
-def test_a_witness_joins(site):
-    shell, _, ansible = site
-    printed = shell.run(
-        "qkms cluster add tie-1 --witness --raft-address 10.0.0.4:9101 --rpc-address 10.0.0.4:9201"
-    )
-    [join] = re.findall(r"qkms-node join (?:.*\\\n)*.*", printed)
-    shell.run(join, at="example", typed=re.findall(r"tie-1\.\S{20,}", printed)[0])
-    assert "The inventory must list" in ansible.refuse("upgrade")
-    ansible.write_inventory(WITH_WITNESS)
-    assert list_changed(ansible.play("install", LAST)) == ["tie-1"]
-    shell.run("qkms cluster promote tie-1")
-    shell.wait_until("qkms status", r"\A.*can take 1 node failure")
-
-
-def test_check_changes_nothing_and_the_hosts_of_another_cluster_are_refused(site):
-    _, hosts, ansible = site
-    listing = "find /etc /opt/qkms -path '*__pycache__*' -o -type f -printf '%p %T@\\n' | sort | sha256sum"
-    before = hosts.type(2, listing), read_pids(hosts, 1, 2, 4)
-    assert ansible.play("upgrade", "--check").count("would get qkms") == 3
-    assert (hosts.type(2, listing), read_pids(hosts, 1, 2, 4)) == before
-    hosts.type(2, """sed -i 's/^id = "example"/id = "staging"/' /etc/qkms/node-2/node.toml""")
-    assert "your profile's cluster example" in ansible.refuse("upgrade")
-    hosts.type(2, """sed -i 's/^id = "staging"/id = "example"/' /etc/qkms/node-2/node.toml""")
-
-
-def test_an_upgrade_ends_at_a_failure_in_the_middle(site, service):
-    shell, hosts, ansible = site
-    shell.run(split_commands(*read_blocks("operate/upgrade.md", SHORT_WAY))[0])
-    before = read_pids(hosts, 4)
-    hosts.type(2, "sed -i s/^data_dir/data_dri/ /etc/qkms/node-2/node.toml")
-    assert re.search("fatal: .*data_dri.*has ended at node-2", ansible.play("upgrade", fails=True))
-    assert read_pids(hosts, 4) == before
-    service.wait_until_served()
-
-
-def test_an_interrupted_upgrade_continues_and_ends_at_a_sealed_node(site, service):
-    shell, hosts, ansible = site
-    before = read_pids(hosts, 1, 4)
-    hosts.type(2, "sed -i s/^data_dri/data_dir/ /etc/qkms/node-2/node.toml")
-
-    def require_pip():
-        if "pip" not in hosts.type(2, "pgrep -af force-reinstal[l] || true"):
-            raise NotYet("pip has not started")
-
-    running = ansible.start("upgrade")
-    wait_for("pip", require_pip, 600, poll_s=1)
-    os.killpg(running.pid, signal.SIGINT)
-    running.communicate()
-    ansible.play("upgrade", "--limit=node-2")
-    shell.run("qkms seal --node node-2")
-    assert re.search("fatal: .*node-sealed.*qkms unseal", ansible.play("upgrade", IMPATIENT, fails=True))
-    assert read_pids(hosts, 1, 4) == before
-    shell.run("qkms unseal --node node-2")
-
-
-def test_the_upgrade_finishes_and_no_call_has_failed(site, service):
-    shell, _, ansible = site
-    assert list_changed(ansible.play("upgrade")) == ["tie-1"]
-    statuses = json.loads(shell.run("qkms status --json 2> /dev/null"))
-    assert {statuses[node]["version"] for node in ("node-1", "node-2", "tie-1")} == {version("qkms")}
-    shell.wait_until("qkms status", "upgrade-pending", 0)
-    assert not list_changed(ansible.play("upgrade"))
-    assert "the newer" in ansible.refuse("upgrade", LAST)
+def require_no_failed_call(service):
     service.wait_until_served()
     print(sum("served" in line for line in service.lines), "rounds of four calls were served")
     assert not service.errors
+
+
+def join(site, printed):
+    [command] = re.findall(r"qkms-node join (?:.*\\\n)*.*", printed)
+    site.run(f"cd example; {command}", typed=re.findall(r"The token: (\S+)", printed)[0])
+
+
+def test_the_twelve_commands_end_at_ok(site):
+    *commands, check = split_commands(FINISH)
+    commands = [
+        *split_commands(CREATE),
+        f"cat > example/inventory.ini <<'END'\n{INVENTORY}END",
+        *split_commands(INSTALL),
+        *commands,
+        f"timeout 120 sh -c 'until {check}; do sleep 1; done'",  # the first backup takes a few seconds
+        f"crontab - <<'END'\n{CRONTAB}END",
+    ]
+    assert len(commands) == 12
+    assert re.search(OK, site.run("\n".join([*commands, "declare -p QKMS_PROFILE >> .profile"])))
+    assert site.run(f"{ALERT}\n{RENEWAL}") == ""
+    assert ".backup" in site.run("sudo ls /srv/qkms", on="files")
+    [oldest] = re.findall(r"`ansible-core` (\S+) or later", (ROOT / "docs/operate/ansible.md").read_text())
+    assert f"[core {oldest}." in site.run("pipx list; ansible-playbook --version")
+
+
+def test_a_second_run_changes_nothing_and_needs_neither_the_folders_nor_local_sudo(site):
+    site.run("rm -r dist; cp -r /srv/releases/new dist")
+    site.write_inventory(BECOME)
+    assert not list_changed(site.play("install"))
+    listing = "sudo find /etc /opt/qkms -path '*__pycache__*' -o -type f -printf '%p %T@\\n' | sort | sha256sum"
+    before = site.run(listing, on=2), read_starts(site, 1, 2, 3)
+    assert site.play("upgrade", "--check").count("would get qkms") == 3
+    assert (site.run(listing, on=2), read_starts(site, 1, 2, 3)) == before
+
+
+def test_the_wrong_hosts_are_refused(site):
+    site.control("boot", 4, 5)
+    site.run(f"mkdir again; cd again; {split_commands(CREATE)[-1]} --node node-4=10.0.0.4")
+    site.run("sudo systemd-sysusers --inline 'u qkms 700'", on=4)
+    site.write_inventory(("10.0.0.3", f"10.0.0.5\n{REPLACED[1]}"), ("10.0.0.2", "10.0.0.3"))
+    messages = site.refuse("install", "-e qkms_cluster=again/example")
+    for problem in ("not from your folder", "This host has node-3.", "lacks the address", "cannot get the id 861"):
+        assert problem in messages
+    site.write_inventory((NODE_3, f"node-3 ansible_host=10.0.0.4\n{REPLACED[1]}"))
+    assert "Two names" in site.refuse("install")
+    site.control("erase", 4, 5)
+    site.write_inventory((NODE_3, ""))
+    assert "The inventory must list" in site.refuse("upgrade")
+    site.write_inventory(("10.0.0.3", "10.0.0.9"))
+    assert "No route to host" in site.refuse("upgrade")
+    site.write_inventory(BECOME)
+    edit_settings(site, 2, 'id = "example"', 'id = "staging"')
+    assert "your profile's cluster example" in site.refuse("upgrade")
+    edit_settings(site, 2, 'id = "staging"', 'id = "example"')
+
+
+def test_an_upgrade_ends_when_a_host_dies_during_pip(site, service):
+    before = read_starts(site, 2, 3)
+    running = site.start(*read_blocks("operate/upgrade.md", SHORT_WAY))
+    site.run(f"until compgen -G '{PACKAGES}/~kms-*'; do sleep 0.01; done; sudo pkill -STOP -x pip", on=1)
+    site.control("cut", 1)
+    site.control("boot", 1)
+    output = finish(running, fails=True)
+    assert "[node-1]: UNREACHABLE" in output
+    assert output.count("TASK [Wait until the cluster can take") == 1
+    assert read_starts(site, 2, 3) == before
+    assert "~kms" in site.run(f"ls {PACKAGES}", on=1)
+
+
+def test_the_next_run_repairs_that_host_and_ends_at_a_refused_setting(site, service):
+    before = read_starts(site, 3)
+    edit_settings(site, 2, "data_dir", "data_dri")
+    assert re.search("fatal: .*data_dri.*has ended at node-2", site.play("upgrade", fails=True))
+    edit_settings(site, 2, "data_dri", "data_dir")
+    assert site.run("find /opt/qkms -name '~*'", on=1) == ""
+    assert read_starts(site, 3) == before
+
+
+def test_an_interrupted_upgrade_finishes_and_no_call_has_failed(site, service):
+    running = site.start_playbook("upgrade", "--limit=node-2")
+    site.wait_until("pgrep -ax pip", "force-reinstall", on=2)
+    site.run("kill -INT -- -$(cat playbook.pid)")
+    finish(running, fails=True)
+    output = site.play("upgrade", newest=True)
+    assert list_changed(output) == ["node-3"]
+    assert output.count(f"reports qkms {version('qkms')}") == 3
+    assert "DEPRECATION" not in output
+    site.run(f"{split_commands(CREATE)[0]} --force")
+    statuses = json.loads(site.run("qkms status --json"))
+    assert {status["version"] for status in statuses.values()} == {version("qkms")}
+    site.wait_until("qkms status", OK)
+    assert not list_changed(site.play("upgrade"))
+    assert "the newer" in site.refuse("upgrade", "-e qkms_release=/srv/releases/last")
+    require_no_failed_call(service)
+
+
+def test_a_node_that_reports_another_release_fails_the_run_and_old_leftovers_are_repaired(site, service):
+    site.run(f"sudo sed -i 's/^Version:.*/Version: 0.9.0/' {PACKAGES}/qkms-*/METADATA", on=3)
+    output = site.play("upgrade", RESTART, "--limit=node-3", fails=True)
+    assert "node-3 reports qkms 0.9.0" in read_failures(output)
+    site.run(f"cd {PACKAGES}; sudo cp -r qkms-*.dist-info qkms-0.9.0.dist-info", on=3)
+    assert list_changed(site.play("upgrade")) == ["node-3"]
+    assert "qkms-0.9.0" not in site.run(f"ls {PACKAGES}", on=3)
+
+
+def test_a_restart_stops_no_node_if_a_setting_is_refused(site, service):
+    before = read_starts(site, 1, 2, 3)
+    edit_settings(site, 3, "data_dir", "data_dri")
+    assert "data_dri" in site.refuse("upgrade", RESTART)
+    edit_settings(site, 3, "data_dri", "data_dir")
+    assert site.play("upgrade", RESTART, "--check", newest=True).count("would restart") == 3
+    assert read_starts(site, 1, 2, 3) == before
+
+
+def test_a_restart_ends_at_a_node_that_stays_sealed(site, service):
+    before = read_starts(site, 2, 3)
+    site.run("qkms seal --node node-1")
+    output = site.play("upgrade", RESTART, IMPATIENT, fails=True)
+    assert re.search("qkms unseal.*has ended at node-1", read_failures(output))
+    site.run("qkms unseal --node node-1")
+    assert read_starts(site, 2, 3) == before
+
+
+def test_a_restart_applies_a_setting_and_no_call_has_failed(site, service):
+    before = read_starts(site, 1, 2, 3)
+    drop_in = "/etc/systemd/system/qkms-node@node-2.service.d/files.conf"
+    site.run(f"sudo tee {drop_in}", on=2, typed="[Service]\nLimitNOFILE=12345\n")
+    site.run(*read_blocks("operate/ansible.md", "Rolling restart"))
+    assert set(before).isdisjoint(read_starts(site, 1, 2, 3))
+    assert "12345" in site.run("cat /proc/$(systemctl show -P MainPID qkms-node@node-2)/limits", on=2)
+    require_no_failed_call(service)
+
+
+def test_a_stopped_node_is_reported_and_an_erased_host_is_refused(site):
+    site.run("sudo systemctl stop qkms-node@node-3", on=3)
+    site.wait_until(ALERT, "^WARNING")
+    assert "node-3 is installed, but does not run" in site.refuse("upgrade", RESTART)
+    assert "cannot spare node-1" in site.refuse("upgrade", RESTART, IMPATIENT, "--limit=node-1")
+    site.control("erase", 3)
+    site.control("boot", 3, 4)
+    site.run("ssh-keygen -R 10.0.0.3; ssh-keygen -R 10.0.0.4")
+    site.run("rm /media/safe/node-3/installed")  # as after an installation by hand
+    assert "The cluster may exist already" in site.refuse("install", "-e qkms_cluster=/media/safe")
+    assert "This host has no node" in site.refuse("upgrade")
+
+
+def test_a_failed_installation_under_su_shows_and_leaves_no_secret(site):
+    site.run("qkms cluster replace node-3 node-4 --host 10.0.0.4 --ca /media/safe/ca &> replacement &")
+    join(site, site.wait_until("cat replacement", "waiting for node-4"))
+    site.run("sed -i s/^data_dir/data_dri/ example/node-4/node.toml")
+    site.run("echo root:example | sudo chpasswd", on=4)
+    site.write_inventory((NODE_3, f"{REPLACED[1]} ansible_become_method=su ansible_become_password=example"))
+    # Ansible then deletes no file that it has uploaded, so the search finds whatever has touched the disk.
+    site.run("cat > .ansible.cfg", typed="[defaults]\nkeep_remote_files = true\n")
+    output = site.play("install", "--limit=node-4 -vvv --diff", fails=True)
+    site.run("rm .ansible.cfg")
+    assert "journalctl --unit qkms-node@node-4" in output
+    paths = [path for end in ("key", "passphrase") for path in site.home.glob(f"example/node-4/*.{end}")]
+    assert paths
+    secrets = [max(path.read_text().splitlines(), key=len) for path in paths]
+    secrets += [max(site.run("tar -chC example/node-4 . | base64").split(), key=lambda line: len(set(line)))]
+    assert not any(secret in output for secret in secrets)
+    assert "AnsiballZ" in site.run("ls -R .ansible/tmp", on=4)
+    search = "sudo grep -rlFf - /tmp /var/tmp /run /dev/shm /root /home"
+    assert site.run(search, on=4, typed="\n".join(secrets), fails=True) == ""
+    site.run("sudo journalctl --grep qkms-ne[w]", on=4, fails=True)  # Ansible logs the arguments of other tasks
+
+
+def test_the_replacement_finishes_and_no_call_has_failed(site, service):
+    site.run("sed -i s/^data_dri/data_dir/ example/node-4/node.toml")
+    output = site.play("install", newest=True)
+    assert list_changed(output) == ["node-4"]
+    assert "DEPRECATION" not in output
+    site.run("rm example/node-4/installed")  # as after an interruption
+    site.play("install", "--limit=node-4")
+    site.run("test -e example/node-4/installed; rm -r example/node-4")
+    site.wait_until("cat replacement", "node-4 has replaced node-3")
+    site.wait_until("qkms status", "can take 1 node failure")
+    require_no_failed_call(service)
+
+
+def restore(site, service):
+    """Types the page, with the nodes that the cluster had last."""
+    script = "".join(read_blocks("operate/restore.md", "Restore with Ansible"))
+    script = script.replace("node-3", "node-4").replace("10.0.0.3", "10.0.0.4")
+    shares = "$(ls /media/safe/recovery-*-[123].txt | sed s/^/--share-file=/)"
+    *commands, check = split_commands(script.replace("backup restore copy", f"backup restore copy {shares}"))
+    report = site.run("\n".join(commands))
+    assert "2 keys restored" in report
+    assert not list(site.home.glob("example/node-*"))
+    site.wait_until(check, OK)
+    site.wait_until(ALERT, r"\A\Z")
+    service.wait_until_served()
+
+
+def test_the_cluster_is_restored_after_the_loss_of_all_hosts(site, service):
+    site.control("erase", 1, 2, 3, 4)
+    site.control("boot", 1, 2, 4)
+    site.write_inventory(REPLACED, BECOME)
+    any_host_key = "--ssh-common-args='-o UserKnownHostsFile=/dev/null -o ControlPath=none'"
+    assert "If every node is lost, restore" in site.refuse("install", any_host_key)
+    restore(site, service)
+
+
+def test_the_cluster_is_restored_onto_hosts_that_have_survived(site, service):
+    site.run("qkms-node init --ca /media/safe/ca --for-restore --dir early --node node-1=10.0.0.1")
+    assert "restore.md#reuse-a-host" in site.refuse("install", "-e qkms_cluster=early")
+    [block] = read_blocks("operate/restore.md", "Reuse a host")
+    for host in (1, 2, 4):
+        site.run(block.replace("node-1", f"node-{host}"), on=host)
+    site.run("rm -r copy")
+    restore(site, service)
+
+
+def test_two_voters_are_restarted_only_if_the_outage_is_accepted(site):
+    site.run("qkms cluster remove node-4 --yes")
+    site.write_inventory((NODE_3, ""))
+    assert "qkms_accept_outage" in site.refuse("upgrade", RESTART)
+    site.run("mv monitor away")
+    output = site.play("upgrade", RESTART, "-e qkms_accept_outage=true")
+    site.run("mv away monitor")
+    assert list_changed(output) == ["node-1", "node-2"]
+    assert "WARNING: qkms status does not reach node-1" in output
+
+
+def test_a_witness_is_installed_without_an_index_and_restarted(site):
+    site.control("boot", 6)
+    site.run("sudo sed -i /find-links/d /etc/pip.conf", on=6)
+    site.run("cp -r /srv/releases/index dist/wheels")
+    add = "qkms cluster add tie-1 --witness --raft-address 10.0.0.6:9101 --rpc-address 10.0.0.6:9201"
+    join(site, site.run(add))
+    site.write_inventory((NODE_3, "tie-1 ansible_host=10.0.0.6"))
+    assert "cannot use a TPM" in read_failures(site.play("install", "-e qkms_tpm=true", fails=True))
+    assert list_changed(site.play("install")) == ["tie-1"]
+    site.run("qkms cluster promote tie-1")
+    assert "tie-1 reports qkms" in site.play("upgrade", RESTART, "--limit=tie-1", newest=True)

@@ -1,7 +1,7 @@
 """Hosts on which `install-node` runs as deploy.md says. Needs root.
 
 Each host is a mount namespace with its own /etc, in memory, and its own data folder, on disk. It has the release's
-files, and cannot see the checkout. Scripts stand in for `ssh`, `scp`, `sudo` and `systemctl`.
+files, and cannot see the checkout. Scripts stand in for `scp`, `sudo` and `systemctl`.
 """
 
 import fcntl
@@ -21,13 +21,6 @@ from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet
 
 SCP = '#!/bin/sh\nmkdir -p "hosts/${3##*.}" && cp -r "$2" "hosts/${3##*.}"\n'
-SSH = r"""#!/bin/bash
-# Takes the host and the command from the end of its arguments, as Ansible passes them.
-address=${@: -2:1}
-outer=$(cat "${0%/*}/../hosts/${address##*.}:/pid") || { echo "ssh: $address: No route to host" >&2; exit 255; }
-exec setsid --wait nsenter --target $(pgrep --parent $outer) --mount --pid --root --wd \
-    env -i HOME=/home/me PATH=/opt/bin:/usr/local/bin:/usr/sbin:/usr/bin PIP_COMPILE=0 sh -c "${@: -1}"
-"""
 SUDO = """#!/bin/sh
 [ "$1" = -u ] || exec "$@"
 user=$2
@@ -38,7 +31,6 @@ exec setpriv --reuid $user --regid $(id -g $user) --init-groups "$@"
 CREDS = '#!/bin/bash\nmkdir -p -m 755 /var/lib/systemd\nexec /usr/bin/systemd-creds "${@/=tpm2/=host}"\n'
 SYSTEMCTL = r"""#!/bin/sh -e
 # Runs the last ExecStart of the installed unit, as its user, and waits for the node as Type=notify does.
-[ "$1" != is-active ] || exec test -e "/proc/$(cat /run/node.pid 2> /dev/null || echo none)"
 case $1 in start | stop | restart) ;; *) exit 0 ;; esac
 node=${2#*@}
 if [ -e /run/node.pid ]; then
@@ -65,10 +57,9 @@ until grep -q node.ready ~/node.log; do kill -0 $! || { cat ~/node.log; exit 1; 
 
 
 class Hosts:
-    """Host N has the home folder `hosts/N:`, and its data disk there. A bare host has no qkms yet."""
+    """Host N has the home folder `hosts/N:`, and its data disk there."""
 
-    def __init__(self, folder, memory, cleanup, bare):
-        self._bare = bare
+    def __init__(self, folder, memory, cleanup):
         self._folder = folder
         self._memory = memory
         self._cleanup = cleanup
@@ -89,7 +80,6 @@ class Hosts:
             etc.mkdir(mode=0o755)
             for name in ("passwd", "group", "hosts", "nsswitch.conf", "ld.so.cache"):
                 shutil.copy(f"/etc/{name}", etc)
-            (etc / "fstab").touch()
             (etc / "machine-id").write_text(f"{number:032}\n")
             for name in ("pam.d", "security", "alternatives"):
                 shutil.copytree(f"/etc/{name}", etc / name, symlinks=True)
@@ -101,11 +91,7 @@ class Hosts:
         options += ["--bind", etc / "local-bin", "/usr/local/bin"]
         python = sys.base_prefix  # the node's user must reach it
         options += ["--perms", "755", "--dir", python, "--ro-bind", python, python]
-        if self._bare:
-            (home / "programs").mkdir(mode=0o755, exist_ok=True)
-            options += ["--bind", home / "programs", "/opt/qkms", "--dir", "/opt/dist"]
-        else:
-            options += ["--ro-bind", install_release(), "/opt/qkms", "--ro-bind", build_release(), "/opt/dist"]
+        options += ["--ro-bind", install_release(), "/opt/qkms", "--ro-bind", build_release(), "/opt/dist"]
         options += ["--bind", self.locate_data(number), "/var/lib/qkms"]
         options += ["--bind", self._memory / "backups", "/mnt/backups", "--bind", home, "/home/me"]
         options += ["--ro-bind", self._folder / "bin", "/opt/bin", "--chdir", "/opt/dist"]
@@ -118,7 +104,6 @@ class Hosts:
         words = [shutil.which("bwrap"), *map(str, options), "sh", "-c", script]
         host = self._running[number] = Process(f"host-{number}", words, log, variables)
         host.start()
-        (home / "pid").write_text(str(host.pid))
         self._cleanup.callback(host.kill)
         return self.type(number, command)
 
@@ -150,21 +135,18 @@ class Hosts:
 
 
 @contextmanager
-def open_hosts(folder, terminal, programs=None):
-    """Yields a shell of the class `terminal`, the hosts, and the folder with their system disks and backups.
-
-    With `programs`, the shell runs qkms from that folder, and the hosts are bare.
-    """
+def open_hosts(folder, terminal):
+    """Yields a shell of the class `terminal`, the hosts, and the folder with their system disks and backups."""
     if reason := unit_limits.missing():
         pytest.skip(reason)
     for name in ("bin", "safe"):
         (folder / name).mkdir()
-    scripts = {"ssh": SSH, "scp": SCP, "sudo": SUDO, "systemd-creds": CREDS, "systemctl": SYSTEMCTL}
+    scripts = {"scp": SCP, "sudo": SUDO, "systemd-creds": CREDS, "systemctl": SYSTEMCTL}
     for name, text in scripts.items():
         (folder / "bin" / name).write_text(text)
         (folder / "bin" / name).chmod(0o755)
     with ExitStack() as cleanup:
         cleanup.enter_context(mock.patch.dict(os.environ, PATH=f"{folder / 'bin'}:{os.environ['PATH']}"))
         memory = Path(cleanup.enter_context(TemporaryDirectory(dir="/dev/shm")))
-        shell = cleanup.enter_context(closing(terminal(folder, programs or install_release() / "bin")))
-        yield shell, Hosts(folder, memory, cleanup, bare=bool(programs)), memory
+        shell = cleanup.enter_context(closing(terminal(folder, install_release() / "bin")))
+        yield shell, Hosts(folder, memory, cleanup), memory

@@ -1,76 +1,82 @@
-"""Runs Ansible against the hosts of `hosts.py`."""
+"""Runs the playbooks on the hosts of tests/life/nspawn/hosts, which describes them."""
 
-import os
 import re
 import subprocess
-import sys
-
-import pytest
 
 from deployments.installed_wheel import ROOT
+from qkms_dev.cluster.waits import NotYet, wait_for
 from runbooks.walkthrough import read_blocks
 
-ANSIBLE = ROOT / ".tools/ansible/bin"
 SHORT_WAY = "The short way, with Ansible"
 
 
-def build_environment(home):
-    if not (ANSIBLE / "ansible-playbook").exists():
-        pytest.skip("Ansible is missing: run `make test-tools`")
-    return {
-        "HOME": str(home),
-        "LANG": "C.UTF-8",
-        "PATH": f"{ANSIBLE}:{os.environ['PATH']}",
-        "PYTHONWARNINGS": "ignore",
-        "ANSIBLE_PYTHON_INTERPRETER": "/usr/bin/python3",
-        "ANSIBLE_REMOTE_USER": "root",
-        "ANSIBLE_SSH_TRANSFER_METHOD": "piped",
-    }
+class Site:
+    """Hosts on a network of their own. The operator's machine has the cluster's files in `example`."""
 
+    def __init__(self, folder):
+        self.command = ["env", f"QKMS_HOSTS={folder}", ROOT / "tests/life/nspawn/hosts"]
+        self.home = folder / "desk/home"
 
-class Controller:
-    """The operator's machine, with the release in `dist` and the cluster's files in `example`."""
+    def control(self, *words):
+        subprocess.run([*self.command, *map(str, words)], stdin=subprocess.DEVNULL, check=True)
 
-    def __init__(self, shell, programs):
-        self._shell = shell
-        self.environment = build_environment(shell.folder)
-        self.environment["PATH"] = f"{programs}:{self.environment['PATH']}"
-        self.environment["QKMS_PROFILE"] = "monitor/profile.toml"
-
-    def write_inventory(self, *replacements):
-        """Writes the guide's inventory, with pairs of old and new texts. The hosts have their mounts already."""
-        text = read_blocks("operate/deploy.md", SHORT_WAY)[1]
-        text = re.sub("qkms_mounts=.*", f"qkms_python={sys.base_prefix}/bin/python3", text)
-        for old, new in replacements:
-            assert old in text
-            text = text.replace(old, new)
-        (self._shell.folder / "example/inventory.ini").write_text(self._shell.localize(text))
-
-    def start(self, playbook, *options):
+    def start(self, script, on="desk"):
         return subprocess.Popen(
-            ["ansible-playbook", "-i", "example/inventory.ini", f"dist/{playbook}.yml", *options],
-            cwd=self._shell.folder,
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
+            [*self.command, "ssh", str(on), f"set -eo pipefail\n{script}"],
+            stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            start_new_session=True,
         )
 
-    def play(self, playbook, *options, fails=False):
-        """Returns the output."""
-        process = self.start(playbook, *options)
-        output, _ = process.communicate()
-        print(output)
-        assert bool(process.returncode) == fails
-        return output
+    def run(self, script, on="desk", typed="", fails=False):
+        """Runs a script as the operator until its first failure, and returns its output."""
+        return finish(self.start(script, on), typed, fails)
 
-    def refuse(self, playbook, *options):
+    def wait_until(self, script, pattern, on="desk"):
+        """Repeats a script until its output matches, and returns that output."""
+
+        def probe():
+            output, _ = self.start(script, on).communicate()
+            if not re.search(pattern, output):
+                raise NotYet(output)
+            return output
+
+        return wait_for(f"{script} to print {pattern}", probe, 60, poll_s=1)
+
+    def write_inventory(self, *replacements):
+        """Writes the guide's inventory, with pairs of old and new texts."""
+        text = read_blocks("operate/deploy.md", SHORT_WAY)[1]
+        for old, new in replacements:
+            assert old in text
+            text = text.replace(old, new)
+        self.run("cat > example/inventory.ini", typed=text)
+
+    def start_playbook(self, playbook, *options, newest=False):
+        program = "/opt/newest/bin/ansible-playbook" if newest else "ansible-playbook"
+        arguments = f"-i example/inventory.ini dist/{playbook}.yml {' '.join(options)}"
+        return self.start(f"echo $$ > playbook.pid; QKMS_PROFILE=monitor/profile.toml {program} {arguments}")
+
+    def play(self, playbook, *options, newest=False, fails=False):
+        """Returns the output."""
+        return finish(self.start_playbook(playbook, *options, newest=newest), fails=fails)
+
+    def refuse(self, playbook, *options, newest=False):
         """Returns the messages of a run that fails before its first change."""
-        output = self.play(playbook, *options, fails=True)
+        output = self.play(playbook, *options, newest=newest, fails=True)
         assert not list_changed(output)
-        return "\n".join(re.findall(r"(?m)^fatal: .*", output))
+        return read_failures(output)
+
+
+def finish(process, typed="", fails=False):
+    output, _ = process.communicate(typed)
+    print(f"{process.args[-2]}$ {process.args[-1]}\n{output}")
+    assert bool(process.returncode) == fails
+    return output
+
+
+def read_failures(output):
+    return "\n".join(re.findall(r"(?m)^fatal: .*(?:\n .*)*", output))
 
 
 def list_changed(output):

@@ -51,11 +51,11 @@ def serve(profile):
 
 
 class AttachedService:
-    """`python`: that of the release whose SDK the service uses."""
+    """The service uses the SDK that `python` has. `prefix` is a command that runs it in another network."""
 
-    def __init__(self, profile, python=sys.executable):
+    def __init__(self, profile, python=sys.executable, prefix=()):
         self.lines = []
-        command = [python, "-P", __file__, profile]
+        command = [*prefix, python, "-P", __file__, profile]
         self._process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
