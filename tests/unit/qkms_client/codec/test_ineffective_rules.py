@@ -125,7 +125,7 @@ def test_nothing_in_a_file_is_dropped(qkms, name, text, advice):
         ("policy create {} --allow crypto.* --allow sessions.* --own-keys", 0, "nothing on own keys"),
         ("policy create {} --deny crypto.* --own-keys", 2, "--own-keys needs --allow"),
         ("policy create {} --allow crypto.* --creator a", 2, "--creator needs --own-keys"),
-        ("policy create {} --allow crypto.* --own-keys --creator a/", 3, "creators: 'a/' matches no principal"),
+        ("policy create {} --allow crypto.* --own-keys --creator a/", 3, "--creator: 'a/' matches no principal"),
         ("tenant create {} --principal a,b", 0, "is one principal"),
         ("tenant create {} --principal service/a", 0, "only a common name"),
         ("tenant create {} --max-sessions 1", 0, "limits nothing"),
