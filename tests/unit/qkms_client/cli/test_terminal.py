@@ -94,6 +94,7 @@ def test_colour_only_repeats_the_words(monkeypatch, variable, value):
     for word in ("CRITICAL", "critical", "down"):
         assert click.style(word, fg="red") in coloured
     assert show(80, print_status, three()).startswith(click.style("OK", fg="green"))
+    assert click.style("sealed", fg="yellow") in show(80, print_status, three("up", "up", "sealed"))
     monkeypatch.setenv(variable, value)
     assert show(80, print_status, responses) == click.unstyle(coloured)
 
