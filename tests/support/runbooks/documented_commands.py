@@ -107,7 +107,8 @@ def problem_of(words: Sequence[str]) -> str:
 
 def mentioned(text: str) -> list[str]:
     """Commands named in running text or a message, such as `qkms root rotate`, even if incomplete."""
-    return [command.rstrip(".") for command in _MENTIONED.findall(re.sub(r"\\\n\s*", "", text))]
+    sentences = re.split(r"(?<=\w)\. (?=[A-Z])", re.sub(r"\\\n\s*", "", text))
+    return [command.rstrip(".") for sentence in sentences for command in _MENTIONED.findall(sentence)]
 
 
 def in_messages() -> Iterator[tuple[str, str]]:
