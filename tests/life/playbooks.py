@@ -67,6 +67,13 @@ def edit_settings(site, host, old, new):
     site.run(f"sudo sed -i 's/^{old}/{new}/' /etc/qkms/node-{host}/node.toml", on=host)
 
 
+def kill_during_pip(site, host, name):
+    """Cuts a host's power as soon as pip has written this name into site-packages, and boots it again."""
+    site.run(f"until compgen -G '{PACKAGES}/{name}'; do sleep 0.01; done; sudo pkill -STOP -x pip", on=host)
+    site.control("cut", host)
+    site.control("boot", host)
+
+
 def require_no_failed_call(service):
     service.wait_until_served()
     print(sum("served" in line for line in service.lines), "rounds of four calls were served")
@@ -130,9 +137,7 @@ def test_the_wrong_hosts_are_refused(site):
 def test_an_upgrade_ends_when_a_host_dies_during_pip(site, service):
     before = read_starts(site, 2, 3)
     running = site.start(*read_blocks("operate/upgrade.md", SHORT_WAY))
-    site.run(f"until compgen -G '{PACKAGES}/~kms-*'; do sleep 0.01; done; sudo pkill -STOP -x pip", on=1)
-    site.control("cut", 1)
-    site.control("boot", 1)
+    kill_during_pip(site, 1, "~kms-*")
     output = finish(running, fails=True)
     assert "[node-1]: UNREACHABLE" in output
     assert output.count("TASK [Wait until the cluster can take") == 1
@@ -241,7 +246,9 @@ def test_a_failed_installation_under_su_shows_and_leaves_no_secret(site):
 
 def test_the_replacement_finishes_and_no_call_has_failed(site, service):
     site.run("sed -i s/^data_dri/data_dir/ example/node-4/node.toml")
+    site.run("echo 1 | sudo tee /etc/qkms/node-4/bootstrap", on=4)  # a permit that has long expired
     output = site.play("install", newest=True)
+    assert int(site.run("sudo cat /etc/qkms/node-4/bootstrap", on=4)) > 1
     assert list_changed(output) == ["node-4"]
     assert "DEPRECATION" not in output
     site.run("rm example/node-4/installed")  # as after an interruption
@@ -296,14 +303,18 @@ def test_two_voters_are_restarted_only_if_the_outage_is_accepted(site):
     assert "WARNING: qkms status does not reach node-1" in output
 
 
-def test_a_witness_is_installed_without_an_index_and_restarted(site):
+def test_a_witness_is_installed_without_an_index_after_two_failures_and_restarted(site):
     site.control("boot", 6)
     site.run("sudo sed -i /find-links/d /etc/pip.conf", on=6)
     site.run("cp -r /srv/releases/index dist/wheels")
     add = "qkms cluster add tie-1 --witness --raft-address 10.0.0.6:9101 --rpc-address 10.0.0.6:9201"
     join(site, site.run(add))
     site.write_inventory((NODE_3, "tie-1 ansible_host=10.0.0.6"))
+    running = site.start_playbook("install")
+    kill_during_pip(site, 6, "cryptography-*/METADATA")
+    finish(running, fails=True)
     assert "cannot use a TPM" in read_failures(site.play("install", "-e qkms_tpm=true", fails=True))
     assert list_changed(site.play("install")) == ["tie-1"]
+    site.run(f"test -s {PACKAGES}/cryptography-*/INSTALLER", on=6)
     site.run("qkms cluster promote tie-1")
     assert "tie-1 reports qkms" in site.play("upgrade", RESTART, "--limit=tie-1", newest=True)
