@@ -37,7 +37,7 @@ def test_backups_are_scheduled_saved_and_checked(tmp_path):
         shell = cluster.shell
         service = cluster.attach()
         shell.wait_until(
-            "qkms status --json", r'"failure": "no backup is made: the cluster has no recovery key', 3
+            "qkms status --json", r'"failure": "no backup is made, because the cluster has no recovery key', 3
         )
         shell.run(*read_blocks(PAGE, "Create recovery shares"))
         wait_for_signatures(1)

@@ -85,7 +85,8 @@ def test_status_from_health_to_two_histories(site):
     rehearsal.unlink()
     shown = expect(
         10,
-        f"WARNING: a node has stopped because its cluster was given up. Even so, {works} 0 node failures",
+        f"WARNING: an old node has stopped, because a recovery has replaced its cluster. "
+        f"Even so, {works} 0 node failures",
         "superseded",
         "second-cluster",
         "no-backup",

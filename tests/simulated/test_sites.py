@@ -182,7 +182,7 @@ async def test_two_nodes_at_one_kme_have_no_qkd_root(sim):
 @simulated(sites=parse(ONE_LINK), policy="prefer_qkd", policies={"node-3": "require_qkd"})
 async def test_the_strictest_policy_holds_under_every_leader_until_the_operator_sets_one(sim):
     await lead(sim, "node-1")
-    assert "follows require_qkd of node-3" in (await sim.operator.status("node-1")).warnings[0]
+    assert "follows require_qkd, which is set on node-3" in (await sim.operator.status("node-1")).warnings[0]
     async with sim.qkd.cut("a", "b", drained=True):
         await asyncio.sleep(10)
         await sim.operator.rotate_root()

@@ -14,6 +14,7 @@ and the operator reads
 
 import re
 from collections.abc import Collection, Iterable
+from itertools import takewhile
 
 from qkms.findings import RECORDING_RISK, STILL_CLASSICAL, join_with_and
 
@@ -42,7 +43,7 @@ _PROGRAMS = ("qkms", "kubectl", "sudo")
 
 
 def write_sentences(text: str, consequence: str, nodes: Collection[str] = ()) -> str:
-    """Returns the text as sentences, with the consequence after the first one, which says what is wrong.
+    """Returns the text as sentences, with the consequence after what is wrong and its chain of causes.
 
     Args:
         nodes: The ids of the nodes that the text may name. They keep their case at the start of a sentence.
@@ -52,22 +53,25 @@ def write_sentences(text: str, consequence: str, nodes: Collection[str] = ()) ->
         text = re.sub(rf"[:;] ({node}): ", r"; for \1, ", text)
     for shorthand, words in _REWORDINGS.items():
         text = re.sub(shorthand, words, text)
-    first, *details = _split_clauses(text)
-    sentences = [first, consequence, *(_capitalize(each, nodes) for each in details)]
+    breaks = _find_breaks(text)
+    starts = [0, *(each.end() for each in breaks)]
+    ends = [*(each.start() for each in breaks), len(text)]
+    first, *details = (text[start:end] for start, end in zip(starts, ends, strict=True))
+    sentences = [first, *(_capitalize(each, nodes) for each in details)]
+    causes = list(takewhile(lambda each: each["mark"] == ":", breaks))
+    sentences.insert(1 + len(causes), consequence)
     return " ".join(each if each.endswith((".", "?")) else f"{each}." for each in sentences if each)
 
 
-def _split_clauses(text: str) -> list[str]:
-    """Splits at full stops, semicolons and colons, except within quotation marks or parentheses.
+def _find_breaks(text: str) -> list[re.Match[str]]:
+    """Finds where sentences end: at full stops, semicolons and colons outside quotation marks and parentheses.
 
     The last colon stays, because an error's innermost cause, such as "connection refused", is rarely a sentence.
     """
     breaks = [each for each in _QUOTATION_OR_BREAK.finditer(text) if each["mark"]]
     if colons := [each for each in breaks if each["mark"] == ":"]:
         breaks.remove(colons[-1])
-    starts = [0, *(each.end() for each in breaks)]
-    ends = [*(each.start() for each in breaks), len(text)]
-    return [text[start:end] for start, end in zip(starts, ends, strict=True)]
+    return breaks
 
 
 def _capitalize(clause: str, nodes: Collection[str]) -> str:

@@ -71,7 +71,11 @@ def check_holders(holders: Mapping[str, Sequence[str]], foreign: tuple[str, ...]
         foreign: The prefixes of principals that can never administer, which are not reported.
     """
     for pattern in nsmallest(MAX_WARNINGS, (each for each in holders if not each.startswith(foreign))):
-        text = f"{pattern} is not an operator, but has permission for {join_with_and(holders[pattern])}"
+        actions = join_with_and(holders[pattern])
+        if "*" in pattern:
+            text = f"principals that match {pattern} have permission for {actions}, even if they are not operators"
+        else:
+            text = f"{pattern} is not an operator, but has permission for {actions}"
         yield Report("reserved-permission", text)
 
 

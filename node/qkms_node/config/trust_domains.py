@@ -55,7 +55,10 @@ def find_bundle_warnings(tls: TlsSection, admins: tuple[str, ...]) -> Iterator[s
             )
         for admin in admins:
             if admin.startswith(f"spiffe://{domain.name}/"):
-                yield f"access.admin: {admin} cannot administer with a certificate of the CA of {domain.name}"
+                yield (
+                    f"access.admin: {admin} cannot administer, because {domain.name} is a foreign trust domain; "
+                    "remove it, or name an operator of the cluster's own CA instead"
+                )
 
 
 def _is_trusted_by_cluster(domain: TrustDomain, cluster_ca: Path) -> bool:

@@ -21,7 +21,7 @@ from qkms_client.types import (
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 ROOT = RootEpoch(2, EpochState.ACTIVE, Grade.QKD_PQC, (), (), NOW, NOW, "")
 NEW_DISK = (
-    "its disk is new or was reset to an earlier image, so it does not count for the quorum yet, but it votes "
+    "its disk is new or was reset to an earlier image, so it does not count for the quorum yet; it votes "
     "once it has caught up with a leader"
 )
 RESPONDING = ("up", "sealed", "rootless", "no audit", "new disk", "lagging")

@@ -90,9 +90,9 @@ class Branching:
         if foreign := self._list_foreign():
             newest = max(foreign, key=lambda path: foreign[path][1].revision)
             problem = (
-                f"{self._backups.path} has changes that this cluster lacks, for example in {newest.name}. Either "
-                "a copy of its nodes has run, or this cluster went back to an earlier state, and those files may "
-                "hold the only copy of a key. A restore will ask which branch you mean"
+                f"{self._backups.path} has changes that this cluster lacks. Either a copy of its nodes has run, "
+                "or this cluster went back to an earlier state. The files with those changes may hold the only "
+                f"copy of a key. One of them is {newest.name}. A restore will ask which branch you mean"
             )
             branches = list_branches([Place(self.own.marks, 0, 0), *(place for _, place in foreign.values())])
             for branch in branches:

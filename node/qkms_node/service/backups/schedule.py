@@ -174,7 +174,7 @@ class BackupSchedule:
             except QkmsError as error:
                 self._delayed_ms = self._delayed_ms or self._now_ms()
                 is_lasting = error.code == "RECOVERY_CONFLICT" or self._now_ms() - self._delayed_ms >= GRACE_MS
-                failure = f"no backup is made: {error.message}" if is_lasting else self._failure
+                failure = f"no backup is made, because {error.message}" if is_lasting else self._failure
             except TlsFilesInvalid as error:
                 failure = f"no backup is made, because it cannot be signed: {error}"
             except OSError as error:

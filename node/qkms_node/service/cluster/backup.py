@@ -53,7 +53,7 @@ log = structlog.get_logger(__name__)
 
 MESSAGE_BYTES = 256 * 1024
 IN_USE = frozenset({EpochState.ACTIVE, EpochState.RETIRED})
-NO_RECOVERY_KEY = "the cluster has no recovery key; create one with `qkms recovery init`"
+NO_RECOVERY_KEY = "the cluster has no recovery key; create that key with `qkms recovery init`"
 
 
 @dataclass(frozen=True)

@@ -103,10 +103,13 @@ def list_warnings(state: State) -> list[Report]:
         return []
     lost = f"QKD does not protect root epoch {roots[-1].epoch}"
     if recovery is None:
-        cause = "a backup or an earlier recovery key has it under ML-KEM and X25519 alone"
+        cause = "a copy of it was encrypted without QKD, for a backup or an earlier recovery key"
         remedy = "use clients of 0.4.0 or later for backups, and run `qkms root rotate`"
         return [] if exposure.find_safe_epoch(state) else [Report(EXPOSED, f"{lost}, because {cause}; {remedy}")]
-    remedy = f"run `qkms recovery init --replace {recovery.set_id} --out-dir DIR` with the profile of your site"
+    remedy = (
+        f"run `qkms recovery init --replace {recovery.set_id} --out-dir DIR` with a profile for the site that you "
+        "are in"
+    )
     if not recovery.secret:
         cause = f"recovery set {recovery.set_id} has no recovery secret"
         return [Report(EXPOSED, f"{lost} or later ones, because {cause}; {remedy}")]

@@ -48,7 +48,9 @@ class Signing:
         self._guard = guard
         self._is_revoked = is_revoked
         self._now = now
-        self._remedy = f"give it a new one: qkms cert intermediate {config.node.id} --ca FOLDER"
+        self._remedy = (
+            f"give the node a new intermediate CA with `qkms cert intermediate {config.node.id} --ca FOLDER`"
+        )
         self.leaf_lifetime = timedelta(seconds=config.ca.leaf_lifetime_s) if config.ca else LEAF_LIFETIME
         if advice := self._ca.describe_root_key():
             log.info("ca.root_key", advice=advice)

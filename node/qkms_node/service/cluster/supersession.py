@@ -185,8 +185,8 @@ class Supersession(Fence):
         return (
             f"this node neither votes nor serves keys, because {describe_claim(claim)}. Its data is intact. To "
             "save the keys that only this side has, run `qkms backup save FILE --node ID --allow-superseded`. "
-            "Without a recovery key, add --passphrase and run it on this node's machine. To go on with this side "
-            "instead, run `qkms-node keep-history`"
+            "Without a recovery key, add --passphrase and run it on this node's machine. Only if the recovery "
+            "was a mistake, go on with this side by running `qkms-node keep-history`"
         )
 
 

@@ -167,7 +167,7 @@ class FreshKeys:
         if (share := find_share(record, self._node_id)) is None:
             problem = "it was not among the nodes that the key was drawn for"
             if fresh.drawer in self._links.peers and (cause := self._links.problem(fresh.drawer)):
-                problem += f" ({cause})"
+                problem += f"; {cause}"
         elif isinstance(key := await self._collector.wait_for_key(record, LATE_S), str):
             problem = key
             if not others and not self._collector.is_collecting(record.key_id):
@@ -255,23 +255,24 @@ class FreshKeys:
         nodes = [node for node in topology.sites.get(site, ()) if node not in topology.witnesses]
         problems = {node: self._explain_unready(node, epoch) for node in nodes}
         ready = [node for node in nodes if not problems[node]][:MAX_SHARES]
-        reasons = [f"{node}: {why}" for node, why in problems.items() if why]
+        reasons = [f"{node} {why}" for node, why in problems.items() if why]
         return ready, reasons if nodes else ["the cluster has no node there (qkms sites)"]
 
     def _explain_unready(self, node: str, epoch: int) -> str:
+        """Says why a node cannot receive a fresh key, in words that follow its id; empty if it can."""
         if self._reports.may_hang(node):  # its QKD keys would stay at the KME
-            return "it does not respond"
+            return "does not respond"
         if (report := self._reports.of(node)) is None:
-            return "it is not connected"
+            return "is not connected"
         if not report.serves_encryptors:
-            return "it has no [northbound]"
+            return "has no [northbound]"
         if report.sealed or epoch not in report.epochs:
-            return "it is sealed, or lacks the root"
+            return "is sealed, or lacks the root"
         if (link := report.links.get(self._node_id)) is None:
-            return f"it has no QKD link to {self._node_id}"
+            return f"has no QKD link to {self._node_id}"
         if link.responds and not link.refuses:
             return ""
-        return link.problem or "its KME does not respond"
+        return f"cannot use its link: {link.problem}" if link.problem else "gets no response from its KME"
 
     def _is_used(self, qkd_key_id: str) -> bool:
         with self._store.view() as state:

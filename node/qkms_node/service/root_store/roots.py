@@ -161,7 +161,9 @@ class RootStore:
     def list_warnings(self) -> list[str]:
         """What an operator must correct before the next rotation."""
         failed = self.token_problem and not self.sealed
-        return [f"this node cannot store a new root: {self.token_problem}"] if failed else []
+        return (
+            [f"this node cannot store a new root, because its HSM fails: {self.token_problem}"] if failed else []
+        )
 
     def check_key_file(self) -> str:
         """Returns a warning if the seal's key file no longer opens the store, and otherwise an empty text."""
@@ -388,7 +390,7 @@ class RootStore:
                 result = await asyncio.to_thread(method, data)
             except SessionLost as lost:
                 if self.needs_secret:
-                    raise SealError(f"{lost}; the PIN is needed to log in again: run `qkms unseal`") from None
+                    raise SealError(f"{lost}; the PIN is needed to log in again, so run `qkms unseal`") from None
                 if wiped.is_set() or (self.token_problem and not retry_login):
                     raise SealError(self.token_problem) from None
                 await self._log_in(b"")

@@ -110,7 +110,8 @@ class Attachment:
         if is_recorded and is_witness and self._node_id not in topology.witnesses:
             found.append(
                 "this node is configured as a witness, but was not added as one, so the cluster expects it to "
-                "hold the root. Remove it, and add it again as a witness"
+                "hold the root. If it should be a witness, remove it, and add it again as one. Change its "
+                "node.toml only if it should hold the root"
             )
         reports = report_all("sites-differ", *found)
         if is_recorded and not is_witness:
@@ -185,8 +186,8 @@ class Attachment:
         if topology.declaration.root_policy is None:
             source = ", ".join(node for node, own in configured.items() if own is policy)
             yield (
-                f"root.policy: the cluster follows {policy} of {source}, not this node's {self._configured}; "
-                "configure all nodes alike, or set one policy for all (qkms root policy)"
+                f"root.policy: this node has {self._configured}, but the cluster follows {policy}, which is set "
+                f"on {source}; configure all nodes alike, or set one policy for all (qkms root policy)"
             )
         elif self._configured is RootPolicy.PQC_ONLY:
             yield f"root.policy: with pqc_only this node uses no KME, but the cluster has {policy}"

@@ -64,6 +64,12 @@ def test_both_ends_of_a_link_give_one_finding_with_the_cause_of_each(causes, tex
     assert finding.message == "n1, n2: on link n1 - n2, " + text.format(CATALOGUE["link-down"].consequence)
 
 
+def test_the_advice_on_a_second_cluster_names_the_node_to_erase_and_not_its_reporter():
+    [finding] = judge(reporting(("second-cluster", 2, "n9 still runs", "n9")), NOW, CALLER).findings
+    assert "Erase that n9 only when" in finding.advice
+    assert "n2" not in finding.advice
+
+
 def test_an_epoch_in_use_needs_a_running_holder():
     def holding_first(*states):
         responses = three(*states)

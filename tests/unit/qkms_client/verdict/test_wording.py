@@ -16,7 +16,7 @@ from qkms_client.verdict.wording import describe_classical_parts, join_causes, w
         ),
         (
             "link a - b: the KME returns no link status: status failed: connection refused",
-            "on link a - b, the KME returns no link status. So. Status failed: connection refused.",
+            "on link a - b, the KME returns no link status. Status failed: connection refused. So.",
         ),
         (
             "policies/p: rules[0].keys: 'a; b: c. d' matches no key; did you mean 'a'?",

@@ -165,7 +165,8 @@ def test_reserved_permissions_of_others_are_reported_until_denied():
     world.do(c.CreateRole(request(), "r", "", (service,), ("p",)))
     assert report() == [
         *always,
-        f"{service} is not an operator, but has permission for backup.restore, backup.save and tokens.create",
+        f"principals that match {service} have permission for backup.restore, backup.save and tokens.create, "
+        "even if they are not operators",
     ]
     deny = RuleRecord(("backup.restore", "backup.save", "tokens.create"), ("*",), effect="deny")
     world.do(c.UpdatePolicy(request(), "p", 0, "", (allow, deny)))

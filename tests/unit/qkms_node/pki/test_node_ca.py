@@ -118,7 +118,7 @@ def test_a_node_warns_before_it_stops_signing(days, revoked, signs, warning):
     if warning:
         [found] = signing.list_warnings()
         assert warning in found
-        assert found.endswith("qkms cert intermediate node-1 --ca FOLDER")
+        assert found.endswith("qkms cert intermediate node-1 --ca FOLDER`")
     else:
         assert signing.list_warnings() == []
 
