@@ -180,6 +180,7 @@ def test_a_term_of_the_field_finds_its_guide_among_the_first_three(term, guide):
         ("who used a key", "operate/audit.md#see-who-used-a-key"),
         ("the fibre is cut", "qkd/policy.md#when-a-link-is-down"),
         ("test without a cluster", "develop/testing.md#testing-your-service"),
+        ("go back to the previous version", "operate/upgrade.md#downgrade"),
         ("we lost two of three servers", "operate/recovery.md#servers-or-data-are-lost"),
     ],
 )
