@@ -92,22 +92,26 @@ class CryptoCalls:
         A large request is timed, and counts as several calls against its principal's limit, even in later turns.
         """
         head = stream.head
+        principal = connection.caller.principal
         begun_s = time.perf_counter() if len(body) > SMALL_BYTES else None
-        call = decode_call(connection.caller, *self._methods[head.path], body)
+        is_key_call = SERVICE_OF[head.path] == KEY_SERVICE
+        # The pipeline refuses a revoked caller anyway. This check gives it the audit record of `rpc.listen`.
+        caller = self._screen.check(connection.caller) if is_key_call else connection.caller
+        call = decode_call(caller, *self._methods[head.path], body)
         call.traceparent = head.traceparent
         if head.left_site:
             call.left_site = read_left_site(call.caller, head.left_site)
-        if SERVICE_OF[head.path] != KEY_SERVICE:
+        if not is_key_call:
             call.timeout_s = head.timeout_s  # most of these calls never wait, and so need no timer
         else:
             stream.release()  # the pipeline takes an urgent slot of its own
-            self._begun[call.caller.principal] += KEY_CALL_WEIGHT - 1
+            self._begun[principal] += KEY_CALL_WEIGHT - 1
             if head.timeout_s is not None:
                 stream.timer = asyncio.get_running_loop().call_later(head.timeout_s, connection.expire, stream)
         self._pipeline.submit(call, partial(self._respond, connection, stream))
         stream.call = call
         if begun_s is not None:
-            self._begun[call.caller.principal] += int((time.perf_counter() - begun_s) / TURN_S * CALLS_PER_TURN)
+            self._begun[principal] += int((time.perf_counter() - begun_s) / TURN_S * CALLS_PER_TURN)
 
     def refuse(self, connection: Connection, stream: Stream, error: QkmsError) -> None:
         """Audits the refusal of a request that has not begun, and then sends it."""
