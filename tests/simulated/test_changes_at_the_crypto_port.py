@@ -6,10 +6,10 @@ from functools import partial
 
 import pytest
 
-from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.configuration import CRYPTO_PORT, OPERATOR
 from qkms_chaos.simulation.cluster.rpc.transport import reset
-from qkms_client import CertificateSelector, Rule, errors
-from qkms_client.transport.channels.crypto_channels import CROWD
+from qkms_client import AuditChain, CertificateSelector, Rule, errors
+from qkms_client.transport.channels.crypto_channels import CROWD, MIN_RESPONSES
 from simulations.directed import list_followers, simulated
 from simulations.either_listener import listener as listener
 
@@ -53,6 +53,27 @@ async def test_a_revoked_service_gets_a_definite_refusal_on_its_open_connection(
     with pytest.raises(errors.PermissionDenied, match="revoked"):
         await shop.create_key("after")
     assert "after" not in sim.truth.latest.keys
+    [record] = [
+        each async for each in sim.operator.query_audit(AuditChain.CALLS, method="CreateKey", code="PERM*")
+    ]
+    assert record.credential.startswith("certificates/")
+
+
+@simulated(policy="pqc_only")
+async def test_a_firewall_that_begins_to_drop_every_crypto_port_costs_a_change_one_attempt(sim):
+    kms = sim.connect(OPERATOR)
+    await kms.create_key("k")
+    for node in (*list_followers(sim), sim.leader.name):
+        await sim.operator.transfer_leadership(node)
+        await asyncio.sleep(1)
+        for _ in range(2 * MIN_RESPONSES):
+            await kms.enable_key("k")
+    assert len(kms._connections.crypto.endpoints) == 3
+    dropped = []
+    for node in sim.hosts:
+        sim.transport.servers[f"{node}:{CRYPTO_PORT}"].accept = lambda call, _: dropped.append(call)
+    rotated = await kms.rotate_key("k", expected_primary_version=1, timeout=2)
+    assert (rotated.version.version, len(dropped)) == (2, 1)
 
 
 @pytest.mark.parametrize("plan", [{"crypto_port": True}, {"crypto_port": False}])
