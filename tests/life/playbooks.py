@@ -288,8 +288,9 @@ def test_the_cluster_is_restored_onto_hosts_that_have_survived(site, service):
     [block] = read_blocks("operate/restore.md", "Reuse a host")
     for host in (1, 2, 4):
         site.run(block.replace("node-1", f"node-{host}"), on=host)
-    site.run("rm -r copy")
+    site.run("touch copy/outdated")
     restore(site, service)
+    site.run("test ! -e copy/outdated; test -e copy-*/outdated")
 
 
 def test_two_voters_are_restarted_only_if_the_outage_is_accepted(site):
