@@ -88,4 +88,5 @@ elif offered:
 machine = "".join(Path(path).read_text() for path in ("/etc/machine-id", "/proc/sys/kernel/random/boot_id"))
 state = {"is_new": is_new, "runs": runs, "has_ledger": has_ledger, "machine": machine, "cluster": cluster}
 state |= {"is_upgrading": is_upgrading, "addresses": addresses}
+state["requires_qkd"] = config.get("raft", {}).get("link_keys") == "require_qkd"
 print(json.dumps(state | _describe_programs(is_upgrading or (is_new and is_installing))))

@@ -42,6 +42,20 @@
         - name: Refuse a cluster that needs every voter
           ansible.builtin.fail: {msg: "With fewer than three voters, a restart stops the cluster. Accept that with -e qkms_accept_outage=true."}
           when: view.members | selectattr('role', 'eq', 'VOTER') | list | length < 3
+        # An upgrade only warns, because it can succeed on the keys that the KMEs have stored.
+        - name: Require QKD keys for a node that cannot reconnect without them
+          ansible.builtin.shell:
+            cmd: | # noqa: risky-shell-pipe
+              qkms status --verdict --json | grep -qE '"name": "(link-down|store-empty|qber-high)"' || exit 0
+              echo "A QKD link is down or unusable, and raft.link_keys is require_qkd, so a restarted node may not rejoin." \
+                "Repair what qkms status names first." >&2
+              exit 1
+            chdir: "{{ '.' | realpath }}"
+          delegate_to: localhost
+          when: [upgrades or restarts, state.runs, state.requires_qkd]
+          ignore_errors: "{{ not restarts }}" # noqa: ignore-errors
+          check_mode: false
+          changed_when: false
     - name: Announce the restart
       ansible.builtin.debug: {msg: "{{ node }} {{ 'would' if ansible_check_mode else 'will' }} restart."}
       when: restarts

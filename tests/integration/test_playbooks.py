@@ -3,11 +3,13 @@
 Here, the only host is this machine, and `--check` keeps the playbooks from changing it.
 """
 
+import json
 import shutil
 import sys
 from contextlib import closing
 
 import pytest
+import yaml
 
 from deployments.installed_programs import BIN
 from deployments.installed_wheel import ROOT
@@ -76,3 +78,30 @@ def test_no_second_cluster_is_founded(shell):
     assert "The cluster may exist already. If every node is lost, restore" in refuse(shell)
     shell.run("qkms-node init --cluster pair --node node-1=10.0.0.1 --node node-2=10.0.0.2")
     assert "all its hosts in one run: node-1, node-2" in refuse(shell, "-e qkms_cluster=pair")
+
+
+@pytest.mark.cluster
+def test_a_node_that_requires_qkd_is_not_restarted_while_a_link_is_down(shell, make_world):
+    """Runs only that task, because the hosts of `make test-playbooks` have no KMEs."""
+    _, preparation, *_ = yaml.safe_load((shell.folder / "dist/upgrade.yml").read_text())
+    tasks = [each for task in preparation["tasks"] for each in task.get("block", ()) if "QKD" in each["name"]]
+
+    def play(status, restarts=True, requires_qkd=True):
+        known = {
+            "restarts": restarts,
+            "upgrades": not restarts,
+            "state": {"runs": True, "requires_qkd": requires_qkd},
+        }
+        only = {"hosts": "localhost", "gather_facts": False, "vars": known, "tasks": tasks}
+        (shell.folder / "task.yml").write_text(json.dumps([only]))
+        return "may not rejoin" in read_failures(shell.run("ansible-playbook task.yml", status=status))
+
+    with make_world() as world:
+        world.observer.wait_root(1)
+        shell.run(f"export QKMS_PROFILE={world.cluster.layout.profile}")
+        assert not play(0)
+        world.cluster.kmes["kme-1"].kill()
+        shell.run("timeout 100 sh -c 'until qkms status --verdict | grep link-down; do sleep 1; done'")
+        assert play(2)
+        assert play(0, restarts=False)
+        assert not play(0, requires_qkd=False)
