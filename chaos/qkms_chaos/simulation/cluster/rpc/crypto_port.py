@@ -64,6 +64,7 @@ class CryptoPort:
             if (chain := context.verify(split_chain(pem))) is None:
                 raise Aborted(_UNTRUSTED)
             session: Any = SimpleNamespace(peer=chain, context=context, group="", psk_identity="")
+            session.unverified_certificates = split_chain(pem)[1:]
             self._callers[call.client, pem], _ = self._listener._identify(session)
         return self._callers[call.client, pem]
 
