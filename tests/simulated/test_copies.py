@@ -23,6 +23,7 @@ from qkms_client.verdict.judge import judge
 from qkms_node.api.pipeline import Pipeline
 from qkms_node.config.backup import BackupSection
 from qkms_node.ledger.store.snapshot import read_members, read_witnesses, snapshot
+from qkms_node.service.backups.continuous import PROMISE_S
 from qkms_node.service.backups.schedule import TIDY_S
 from qkms_node.service.cluster import failover
 from qkms_node.service.cluster.old_quorum import find_address_owner
@@ -210,3 +211,16 @@ def test_restarts_elections_and_a_lagging_node_are_no_fork(tmp_path):
         assert history.reaches[0].key_count == 4
 
     run()
+
+
+@simulated(nodes=7, policy="pqc_only")
+async def test_the_last_of_seven_members_makes_a_due_backup_within_the_promised_time(sim, tmp_path):
+    host = sim.hosts["node-7"]
+    host.config = replace(host.config, backup=BackupSection(dir=tmp_path))
+    await host.stop()
+    await sim.retry(partial(sim.operator.init_recovery, 3, 2))
+    assert await sim.wait_until(lambda: any(tmp_path.glob("*.backup")))
+    await asyncio.sleep(PROMISE_S)
+    before = set(tmp_path.glob("*.backup"))
+    await sim.operator.rotate_root()
+    assert await sim.wait_until(lambda: set(tmp_path.glob("*.backup")) - before, PROMISE_S)

@@ -46,6 +46,8 @@ POLL_S = 60.0
 RETRY_S = 2.0
 STAGGER_S = 2.0
 """Each node waits this much longer than the one before it, which may share its folder."""
+MAX_STAGGER_S = 6.0
+"""The longest such wait in a larger cluster. After a gap, changes wait for the backup, and PROMISE_S must hold."""
 GRACE_MS = 15_000
 """An election, a restore or a root rotation delays a backup. That is no failure until it has lasted this long."""
 GAP_PAUSE_S = 10.0
@@ -198,7 +200,7 @@ class BackupSchedule:
             if self._postponed is not None and self._clock_s() >= self._wait_end_s:
                 await self._apply_retention(self._postponed)
             return min(left_s, POLL_S)
-        await asyncio.sleep(self._find_rank() * STAGGER_S)
+        await asyncio.sleep(self._find_stagger_s())
         await self._freshness.ensure(LINEARIZABLE)
         await self.branching.wait_for_mark()
         if self._read_series() != series:
@@ -365,6 +367,8 @@ class BackupSchedule:
         with self._store.view() as state:
             return read_series(state)
 
-    def _find_rank(self) -> int:
+    def _find_stagger_s(self) -> float:
         with self._store.view() as state:
-            return sum(node_id < self._node_id for node_id in self._members.of(state))
+            others = [node_id for node_id in self._members.of(state) if node_id != self._node_id]
+        rank = sum(node_id < self._node_id for node_id in others)
+        return rank * min(STAGGER_S, MAX_STAGGER_S / max(1, len(others)))
