@@ -69,7 +69,8 @@ def test_an_expiring_certificate_of_the_caller_prints_a_warning(profile: Path, t
     ends = datetime.now(UTC) + timedelta(days=5, hours=1)
     authority.issue(Identity("service", "admin"), not_before=datetime.now(UTC) - timedelta(1), not_after=ends)
     told = CliRunner().invoke(main, ["status", "--profile", str(profile)])
-    assert "expires in 5 days; renew it" in told.output
+    assert "expires in 5 days. The nodes refuse your calls" in told.output
+    assert "qkms cert renew" in told.output
 
 
 async def test_a_node_is_not_added_while_nobody_could_sign_its_certificate(tmp_path: Path) -> None:
