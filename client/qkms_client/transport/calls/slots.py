@@ -10,7 +10,8 @@ doubles with each round trip. If a cluster serves 100 changes a second, it settl
 A slow disk also makes calls slow, but sending fewer of them would not help. What tells the two apart are the
 unqueued calls: those that began beside so few others that they cannot have waited for them. If the 20th of 20
 concurrent calls was quick a moment ago, and the 20th now takes seconds, then the cluster itself is slow, and the
-window stays open. A cluster that hangs looks the same, and the changes that it gets have an unknown outcome.
+window stays open. Unless another call of the burst has been quick, all waiting calls then go at once. A cluster
+that hangs looks the same, and the changes that it gets have an unknown outcome.
 
 Pure, and not thread-safe. The blocking client has no windows, because its threads limit its calls.
 """
@@ -65,6 +66,8 @@ class Window:
 
     def __init__(self) -> None:
         self.is_slow = False
+        self.startup_s: float | None = None
+        """How long the client took to start the burst. That time makes its first attempts look slow."""
         self._size = float(FIRST_SLOTS)
         self._running = 0
         self._waiting: list[tuple[float, int, Slot]] = []
@@ -72,6 +75,7 @@ class Window:
         self._last_quick_place = 1.0
         self._unqueued_s = 0.0
         self._longest_s = 0.0
+        self._quickest_s = inf
         self._failure: QkmsError | None = None
 
     def request(self, deadline: float) -> Slot:
@@ -80,6 +84,8 @@ class Window:
         if slot.place <= self._last_quick_place:  # the cluster may have changed since the last burst
             self._size = max(FIRST_SLOTS, self._last_quick_place + 1)
             self._longest_s = 0.0
+            self._quickest_s = inf
+            self.startup_s = None
         heappush(self._waiting, (deadline, next(self._numbers), slot))
         self._grant()
         return slot
@@ -100,6 +106,7 @@ class Window:
             self._unqueued_s = max(self._unqueued_s, seconds)
         if error is None or verdict(error) is Verdict.REFUSED:
             self._failure = None
+            self._quickest_s = min(self._quickest_s, seconds)
             if seconds < slow_s / 3 and slot.place < inf:
                 self._last_quick_place = max(self._last_quick_place, slot.place)
             self._unqueued_s = min(self._unqueued_s, MAX_SPREAD * seconds)
@@ -114,7 +121,9 @@ class Window:
         if change < 0 or self._waiting:
             self._size = max(FIRST_SLOTS if self.is_slow else MIN_SLOTS, self._size + change)
         calls = self._running + len(self._waiting)
-        if is_sample and self.is_slow and calls <= MAX_SLOW_BURST:
+        # At a busy node, later calls can overtake the first ones, so those alone prove nothing.
+        are_all_slow = min(seconds, self._quickest_s) - (self.startup_s or 0.0) >= slow_s
+        if is_sample and are_all_slow and calls <= MAX_SLOW_BURST:
             self._size = max(self._size, calls)
             self._grant()
 
