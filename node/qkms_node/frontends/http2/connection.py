@@ -17,7 +17,7 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.errors import rich_status, status_code
 from qkms_node.api.limiter import Budget
 from qkms_node.api.turns import Turns
-from qkms_node.errors import QkmsError
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.connection import ListenerProtocol
 from qkms_node.frontends.http2.frames import (
     HEADER_BYTES,
@@ -348,8 +348,11 @@ class Connection(ListenerProtocol):
         stream.body += content
         if len(stream.body) > MAX_BODY:
             too_large = f"the message is larger than max {MAX_BODY - 5} bytes"
+            stream.body = bytearray()
             self.refuse(stream, grpc.StatusCode.RESOURCE_EXHAUSTED, too_large)
             self._ignore_rest(number_)
+            # The caller has grpcio's response by now. This only adds the audit record that `rpc.listen` writes.
+            self._calls.refuse(self, stream, InvalidField("request", f"is larger than {MAX_MESSAGE_BYTES} bytes"))
         elif flags & Flag.END_STREAM:
             self._complete(stream)
         else:

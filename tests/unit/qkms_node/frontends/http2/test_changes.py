@@ -5,6 +5,7 @@ import json
 from itertools import count
 from uuid import uuid4
 
+import grpc
 import pytest
 from hpack import Decoder
 
@@ -17,6 +18,7 @@ from qkms_node.api.limiter import URGENT_CALLS_OF_ONE
 from qkms_node.frontends.http2 import frames as f
 from qkms_node.frontends.http2.calls import CALLS_PER_TURN, KEY_CALL_WEIGHT
 from qkms_node.frontends.http2.sending import message
+from qkms_node.frontends.messages import MAX_MESSAGE_BYTES
 
 pytestmark = pytest.mark.node
 
@@ -122,6 +124,18 @@ async def test_without_memory_urgent_changes_pass_and_the_refusal_of_others_is_a
     assert await peer.wait(peer.send("DisableKey", stream=first)) == OK
     peer.connection.connection_lost(None)
     assert (node.limiter.urgent_calls.used, node.limiter.bytes.used) == (0, 1 << 30)
+
+
+async def test_too_large_a_change_is_audited_at_either_listener(node):
+    async with node.channel() as usual, node.crypto_channel() as quick:
+        for channel in (usual, quick):
+            with pytest.raises(grpc.aio.AioRpcError):
+                await channel.unary_unary("/qkms.v1.KeyService/ImportKey")(bytes(MAX_MESSAGE_BYTES + 1))
+
+    async def has_both_records():
+        return list_audited(node, "ImportKey") == ["INVALID_FIELD"] * 2
+
+    await eventually(has_both_records)
 
 
 async def test_a_change_that_outlives_its_deadline_is_audited_as_cancelled_and_not_as_refused(node, monkeypatch):
