@@ -130,7 +130,7 @@ def test_seals_restarts_recovery_and_backup(sealed_apart: World, tmp_path: Path)
     unseal_node_1(world)
     wait_refused(e.RootNotReady, lambda: world.payments.decrypt("payments", sealed, timeout=patient(1.0)))
     opened = run(world, "recovery", "open", "--node", "node-1", *share_options)
-    assert opened == f"node-1 holds root epoch {root.epoch}\n"
+    assert opened == f"node-1 holds root epochs {root.epoch}\n"
     every_root_open(world)
     assert world.payments.decrypt("payments", sealed).plaintext == b"data"
 

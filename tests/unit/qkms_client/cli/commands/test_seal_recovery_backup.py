@@ -24,11 +24,11 @@ def test_shares_are_shown_once_and_verified_from_files_or_stdin(qkms: Line, tmp_
     while not known["epochs"]:
         known = json.loads(qkms("recovery", "show", "--json").stdout)
 
-    assert qkms("recovery", "verify", data="\n".join(shares[:2])).stdout == "the shares open root epoch 1\n"
+    assert qkms("recovery", "verify", data="\n".join(shares[:2])).stdout == "the shares open root epochs 1\n"
     (tmp_path / "one").write_text(f"# of three\n{shares[2].upper()}\n")
     (tmp_path / "two").write_text(shares[0])
     files = ["--share-file", str(tmp_path / "one"), "--share-file", str(tmp_path / "two")]
-    assert qkms("recovery", "open", *files).stdout == "memory-1 holds root epoch 1\n"
+    assert qkms("recovery", "open", *files).stdout == "memory-1 holds root epochs 1\n"
     for data, told in (
         (shares[0], "1 share of"),
         (shares[0] + "\n" + shares[1][:-2] + "77", "share number 2"),
