@@ -46,7 +46,8 @@
         - name: Require QKD keys for a node that cannot reconnect without them
           ansible.builtin.shell:
             cmd: | # noqa: risky-shell-pipe
-              qkms status --verdict --json | grep -qE '"name": "(link-down|store-empty|qber-high)"' || exit 0
+              verdict=$(qkms status --verdict --json) || exit
+              printf %s "$verdict" | grep -qE '"name": "(link-down|store-empty|qber-high)"' || exit 0
               echo "A QKD link is down or unusable, and raft.link_keys is require_qkd, so a restarted node may not rejoin." \
                 "Repair what qkms status names first." >&2
               exit 1

@@ -100,6 +100,7 @@ def test_a_node_that_requires_qkd_is_not_restarted_while_a_link_is_down(shell, m
         world.observer.wait_root(1)
         shell.run(f"export QKMS_PROFILE={world.cluster.layout.profile}")
         assert not play(0)
+        shell.run("QKMS_PROFILE=absent.toml ansible-playbook task.yml", status=2)
         world.cluster.kmes["kme-1"].kill()
         shell.run("timeout 100 sh -c 'until qkms status --verdict | grep link-down; do sleep 1; done'")
         assert play(2)
