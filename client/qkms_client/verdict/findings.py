@@ -4,15 +4,14 @@ import re
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from qkms.findings import CATALOGUE, Severity
+from qkms.findings import CATALOGUE, UNNAMED, Severity
 from qkms_client.types import NodeFinding, NodeStatus
 from qkms_client.verdict.members import MAY_NOT_VOTE
-from qkms_client.verdict.wording import write_sentences
+from qkms_client.verdict.wording import join_sentences, write_sentences
 
 CRITICAL = tuple(code for code, kind in CATALOGUE.items() if kind.severity is Severity.CRITICAL)
 """Names of findings that cannot be ignored."""
 WARNINGS = tuple(code for code in CATALOGUE if code not in CRITICAL)
-UNNAMED = "node-warning"
 
 _OF_OLDER_NODES = {
     "root-below-policy": r"^root epoch \d+ (.*below policy|passed without QKD)",
@@ -76,14 +75,25 @@ def list_reported(status: NodeStatus) -> tuple[NodeFinding, ...]:
     )
 
 
-def adopt(reported: NodeFinding, nodes: tuple[str, ...], members: Collection[str] = ()) -> Finding:
+def has_former_texts(status: NodeStatus) -> bool:
+    """Whether a node runs a release before 0.11.0. `write_sentences` would split its lists and advice wrongly."""
+    return re.match(r"0\.(\d|10)\.", status.version) is not None
+
+
+def adopt(
+    reported: NodeFinding, nodes: tuple[str, ...], members: Collection[str] = (), *, is_verbatim: bool = False
+) -> Finding:
     """The finding for what these nodes report, also with a code of a later release.
 
     No node alone decides that the cluster is down, so none of these is critical.
     """
     severity = Severity(min(max(reported.severity, Severity.HINT), Severity.ALARM))
     kind = CATALOGUE.get(reported.code)
-    message = write_sentences(reported.message, kind.consequence if kind else "", members)
+    consequence = kind.consequence if kind else ""
+    if is_verbatim:
+        message = join_sentences((reported.message, consequence))
+    else:
+        message = write_sentences(reported.message, consequence, members)
     advice = kind.advice if kind else ""
     principal = reported.subject if is_per_principal(reported.code) else ""
     return Finding(reported.code, f"{', '.join(nodes)}: {message}", advice, nodes, severity, principal)

@@ -60,6 +60,11 @@ def write_sentences(text: str, consequence: str, nodes: Collection[str] = ()) ->
     sentences = [first, *(_capitalize(each, nodes) for each in details)]
     causes = list(takewhile(lambda each: each["mark"] == ":", breaks))
     sentences.insert(1 + len(causes), consequence)
+    return join_sentences(sentences)
+
+
+def join_sentences(sentences: Iterable[str]) -> str:
+    """Ends each sentence with a full stop, and leaves out the empty ones."""
     return " ".join(each if each.endswith((".", "?")) else f"{each}." for each in sentences if each)
 
 

@@ -85,7 +85,7 @@ def _describe(node, nodes, leader):
         seeding="",
         members=tuple(_see(other, node.id == leader) for other in nodes),
         key_count=1,
-        version="0.2.0",
+        version="0.11.0",
         start_time=NOW,
         seal=SealStatus("keyfile", node.state == "sealed", "by an operator", False, True),
         recovery_set_id="0123",

@@ -31,8 +31,23 @@ def test_a_code_decides_the_headline_and_can_be_ignored(code):
     assert (kind.title in verdict.headline, verdict.level is Level.WARNING) == (kind.severity > Severity.HINT,) * 2
     assert (ROOT / "docs" / kind.page).is_file()
     assert judge(responses, NOW, CALLER, ignore=[code]).level is Level.OK
-    is_accepted = kind.was_unnamed or kind.severity is Severity.HINT or code == "node-warning"
+    is_accepted = kind.former_code == "node-warning" or kind.severity is Severity.HINT or code == "node-warning"
     assert (judge(responses, NOW, CALLER, ignore=["node-warning:n2"]).level is Level.OK) == is_accepted
+
+
+def test_a_script_that_accepts_unready_approvers_also_accepts_too_few_of_them():
+    responses = reporting(("too-few-approvers", Severity.WARNING, "text"))
+    assert judge(responses, NOW, CALLER, ignore=["approver-unready"]).level is Level.OK
+    assert judge(responses, NOW, CALLER, ignore=["approver-unready:alice"]).level is Level.WARNING
+
+
+@pytest.mark.parametrize(("release", "is_kept"), [("0.4.0", True), ("0.10.0", True), ("0.11.0", False)])
+def test_the_text_of_a_node_before_0_11_0_is_not_rewritten(release, is_kept):
+    text = "node.data_dir: its disk also holds seal.key_file, which opens every key; tls.private_key, which is bad"
+    responses = reporting(("disk-opens-keys", Severity.WARNING, text))
+    responses = {node: replace(status, version=release) for node, status in responses.items()}
+    [finding] = judge(responses, NOW, CALLER).findings
+    assert (text in finding.message) == is_kept
 
 
 def test_every_code_is_raised_somewhere():
