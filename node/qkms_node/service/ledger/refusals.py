@@ -37,6 +37,7 @@ class RefusalCheck:
     def __init__(self, freshness: Freshness, store: LedgerStore) -> None:
         self._freshness = freshness
         self._store = store
+        self.ledger_lock = store.lock
 
     @property
     def revision(self) -> int:

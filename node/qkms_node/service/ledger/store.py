@@ -183,6 +183,11 @@ class LedgerStore:
         return self._view
 
     @property
+    def lock(self) -> AbstractContextManager[object]:
+        """While this is held, no command is applied, so all views show the same state. Never await under it."""
+        return self._lock
+
+    @property
     def revision(self) -> int:
         """Current revision of the ledger."""
         return self._state.revision

@@ -1,6 +1,7 @@
 """A node whose ledger lags gives no final refusal, and releases no secret beyond the staleness bound."""
 
 import asyncio
+import threading
 from dataclasses import replace
 from datetime import timedelta
 from uuid import uuid4
@@ -18,6 +19,7 @@ from qkms.v1 import common_pb2, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_gr
 from qkms_client import AsyncClient, at_least, errors
 from qkms_client.transport.identity import renewal
 from qkms_dev.cluster.waits import patient
+from qkms_node.api.convert.header import Headers
 from qkms_node.config.sections import Rule
 from qkms_node.ledger import commands
 from qkms_node.service.keys.watch import token
@@ -63,6 +65,29 @@ async def test_denial_is_final_only_within_the_bound(node, age, expected):
             == expected
         )
         assert await reason(keys.WatchKeys(key_pb2.WatchKeysRequest(resume_token=token(1))).read()) == expected
+
+
+@pytest.mark.parametrize("level", [common_pb2.STALE_OK, common_pb2.LINEARIZABLE], ids=["at once", "after a wait"])
+async def test_a_response_does_not_name_a_revision_that_was_applied_while_it_was_computed(
+    node, monkeypatch, level
+):
+    disable = commands.encode_command(commands.DisableKey(request(), "cards"))
+    consensus = threading.Thread(target=asyncio.run, args=(node.replica.propose(disable, 1),))
+    make = Headers.make
+
+    def make_late(*arguments):
+        consensus.start()
+        consensus.join(0.2)
+        return make(*arguments)
+
+    async with node.channel() as channel:
+        stub = crypto_pb2_grpc.CryptoServiceStub(channel)
+        before = (await stub.Encrypt(ENCRYPT)).header.revision
+        monkeypatch.setattr(Headers, "make", make_late)
+        encrypt = crypto_pb2.EncryptRequest(name="keys/cards", consistency=common_pb2.Consistency(level=level))
+        assert (await stub.Encrypt(encrypt)).header.revision == before
+        consensus.join()
+        assert await reason(stub.Encrypt(ENCRYPT)) == "KEY_DISABLED"
 
 
 async def test_sdk_retries_a_refusal_from_before_its_own_write(node):
