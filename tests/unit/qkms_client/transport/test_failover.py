@@ -220,6 +220,15 @@ async def test_a_list_covers_all_pages_and_nodes(cluster: ScriptedCluster, sdk: 
     assert names == [f"k{i}" for i in range(5)]
 
 
+async def test_a_call_connects_again_if_another_thread_has_closed_its_channel(cluster: ScriptedCluster) -> None:
+    cluster.on_all(GET, key_pb2.GetKeyRequest, lambda *_: got())
+    with Client(cluster.profile()) as client:
+        await connect(client)
+        for channel in client._connections.main.values():
+            channel.close()
+        assert (await asyncio.to_thread(client.get_key, "payments")).primary_version == 1
+
+
 async def test_a_closed_client_refuses_calls(cluster: ScriptedCluster, sdk: Sdk) -> None:
     await sdk.close()
     with pytest.raises(e.ClientClosed):
