@@ -47,7 +47,7 @@ groups:
         expr: |
           max by (job, code, principal) (qkms_finding{
             severity="warning",
-            code!~"root-below-policy|rotation-overdue|qber-unknown|store-empty|standby-kme-down|issuer-keys-failing|disk-space|disk-slow"
+            code!~"root-below-policy|rotation-overdue|qber-unknown|store-empty|standby-kme-down|issuer-keys-failing|disk-space|disk-slow|calls-expire"
           })
         for: 5m
         labels: {severity: warning}
