@@ -1,6 +1,7 @@
 """The channels of one client. They are kept apart from it, so that a finalizer can close them."""
 
 import time
+from collections import Counter
 from collections.abc import Iterable
 from math import inf
 from typing import Generic
@@ -8,6 +9,13 @@ from typing import Generic
 from qkms_client.errors import DeadlineExceeded
 from qkms_client.transport.calls.flow import Event
 from qkms_client.transport.channels.crypto_channels import Channel, CryptoChannels, is_connection_error
+
+QUICK_RECONNECTS = 2
+RECONNECT_S = 30.0
+"""After so many new connections to a node without a response, the client makes one only this often.
+
+Such a node is probably overloaded, and a connection costs it two handshakes.
+"""
 
 
 class Connections(Generic[Channel]):
@@ -18,6 +26,7 @@ class Connections(Generic[Channel]):
         self.crypto: CryptoChannels[Channel] = CryptoChannels()
         self._retired: list[tuple[float, Channel]] = []
         self._trusted_at: dict[str, float] = {}  # when a node last responded, or was found silent
+        self._reconnects: Counter[str] = Counter()  # since a node last responded
         self._abandoned_at: dict[str, float] = {}  # when the first attempt since then began that was cancelled
 
     def is_silent(self, endpoint: str, event: Event, begun: float) -> bool:
@@ -27,9 +36,11 @@ class Connections(Generic[Channel]):
         gets True, so that the others do not retire the new connection.
         """
         is_timeout = isinstance(event.error, DeadlineExceeded)
-        is_silent = is_timeout and self._trusted_at.get(endpoint, begun) <= begun
+        pause_s = RECONNECT_S if self._reconnects[endpoint] >= QUICK_RECONNECTS else 0.0
+        is_silent = is_timeout and self._trusted_at.get(endpoint, -inf) + pause_s <= begun
         if is_silent or not is_connection_error(event):
             self._trusted_at[endpoint] = event.time
+            self._reconnects[endpoint] = self._reconnects[endpoint] + 1 if is_silent else 0
         return is_silent
 
     def is_silent_after_cancel(self, endpoint: str, begun: float, now: float, limit_s: float) -> bool:

@@ -24,7 +24,7 @@ RETURN_S = (5.0, 30.0)
 RETURN_FACTOR = 10
 """Between those limits, that time is this many times what the last failure took."""
 LOOKUP_S = 2.0
-"""Time between two searches for other nodes in the site."""
+"""The shortest time between two searches for other nodes in the site."""
 UNKNOWN_SITE = "unknown"
 """The site of a client whose nodes were all removed before it had learned where they were."""
 
@@ -102,6 +102,10 @@ class Home:
             return False
         self._lookup_at = now + LOOKUP_S
         return True
+
+    def record_lookup(self, begun: float, now: float) -> None:
+        """Postpones the next search after a slow one, because other clients' searches may keep the nodes busy."""
+        self._lookup_at = max(self._lookup_at, begun + min(RETURN_FACTOR * (now - begun), RETURN_S[1]))
 
     def start_call(self, name: str, now: float) -> Metadata:
         """Records that a secret is about to go to a node. Returns metadata if that is in another site."""

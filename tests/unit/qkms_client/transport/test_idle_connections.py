@@ -106,6 +106,17 @@ def test_only_the_first_timeout_at_a_silent_node_reconnects():
     assert connections.is_silent("node", Event(10, error=late), begun=7)
 
 
+def test_a_node_that_stays_silent_gets_a_new_connection_only_twice_a_minute():
+    connections = Connections()
+
+    def times_out(begun):
+        return connections.is_silent("node", Event(begun + 3, error=DeadlineExceeded("late")), begun)
+
+    assert [begun for begun in range(0, 80, 4) if times_out(begun)] == [0, 4, 40, 76]
+    connections.is_silent("node", Event(80), begun=79)
+    assert times_out(81)
+
+
 def test_cancelled_attempts_add_up_until_a_response():
     connections = Connections()
     assert not connections.is_silent_after_cancel("node", 0, 2, limit_s=3)
