@@ -84,9 +84,9 @@ class Kubernetes(ApiServer):
         text = yaml.safe_dump(content).replace("/run/qkms", str(self._folder))
         (self._folder / "encryption.yaml").write_text(text)
 
-    def rewrite(self):
-        """Runs the page's commands; returns the number of secrets by provider."""
-        (commands,) = re.findall(r"```bash\n( +kubectl get secrets.*?)```", PAGE.read_text(), re.DOTALL)
+    def run_block(self, beginning):
+        """Runs the page's block of commands that begins with these words; returns its output."""
+        (commands,) = re.findall(rf"```bash\n( *{beginning}.*?)```", PAGE.read_text(), re.DOTALL)
         kubectl = f"{self._kubectl} --server {self.url} --token {TOKEN} --insecure-skip-tls-verify"
         commands = commands.replace("kubectl", kubectl).replace("etcdctl", self._etcdctl)
         environment = os.environ | {
@@ -94,7 +94,11 @@ class Kubernetes(ApiServer):
             "HOME": str(self._folder),
             "KUBECONFIG": "",
         }
-        output = subprocess.check_output(["/bin/sh", "-ec", commands], env=environment, text=True)
+        return subprocess.check_output(["/bin/sh", "-ec", commands], env=environment, text=True)
+
+    def rewrite(self):
+        """Runs the page's commands; returns the number of secrets by provider."""
+        output = self.run_block("kubectl get secrets")
         return {name: int(count) for count, name in re.findall(r"^ +(\d+) (\S+)$", output, re.MULTILINE)}
 
     def secret(self, name):
@@ -215,10 +219,18 @@ def test_a_version_is_retired_only_after_its_secrets_are_rewritten(kubernetes, h
         if not healthy.operator.retire_version(kubernetes.key, 1).wanted:
             raise NotYet("no use was reported")
 
+    def read_without_revision():
+        secret = json.loads(kubernetes.kubectl("get", "secret", "first", "--output=json", "--show-managed-fields"))
+        del secret["metadata"]["resourceVersion"]
+        return secret
+
     kubernetes.etcd.start()
     kubernetes.plugin.start()
     kubernetes.start_server()
-    kubernetes.kubectl("create", "secret", "generic", "first", "--from-literal=password=attack-at-dawn")
+    manifest = "{apiVersion: v1, kind: Secret, metadata: {name: first}, stringData: {password: attack-at-dawn}}"
+    kubernetes.kubectl("apply", "--filename", "-", data=f"---\n{manifest}")
+    kubernetes.kubectl("patch", "secret", "first", "--patch", '{"stringData": {"added": "x"}, "immutable": true}')
+    before = read_without_revision()
     healthy.payments.rotate_key(kubernetes.key)
     wait_for("the plugin to use the new version", kubernetes.require_version_2, 30)
     wait_for("retire to see the plugin's use", require_reported_use, 30)
@@ -228,8 +240,8 @@ def test_a_version_is_retired_only_after_its_secrets_are_rewritten(kubernetes, h
 
     kubernetes.server.kill()  # faster than waiting until it polls the key_id
     kubernetes.start_server()
-    secrets = kubernetes.kubectl("get", "secrets", "--all-namespaces", "--output", "json")
-    kubernetes.kubectl("replace", "--filename", "-", data=secrets)
+    kubernetes.rewrite()
+    assert read_without_revision() == before, "last-applied-configuration decides what the next apply deletes"
     assert kubernetes.count_versions() == {"2": 1}
     kubernetes.server.kill()
     kubernetes.restart_plugin()
