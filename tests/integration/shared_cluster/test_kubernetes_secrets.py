@@ -101,6 +101,13 @@ class Kubernetes(ApiServer):
         output = self.run_block("kubectl get secrets")
         return {name: int(count) for count, name in re.findall(r"^ +(\d+) (\S+)$", output, re.MULTILINE)}
 
+    def snapshot(self):
+        """Returns the content of a new snapshot of etcd."""
+        path = self._folder / "snapshot.db"
+        command = [self._etcdctl, "--endpoints", self.etcd_url, "snapshot", "save", str(path)]
+        subprocess.run(command, capture_output=True, check=True)
+        return path.read_bytes()
+
     def secret(self, name):
         return json.loads(self.kubectl("get", "secret", name, "--output", "json"))["data"]
 
@@ -209,6 +216,21 @@ def test_two_api_servers_change_their_provider(kubernetes, healthy, new_key_id, 
     finally:
         for process in (servers[1].server, *chain(*plugins.values())):
             process.kill()
+
+
+def test_a_secret_that_was_in_clear_leaves_new_snapshots(kubernetes):
+    kubernetes.etcd.start()
+    kubernetes.plugin.start()
+    kubernetes.configure([IDENTITY])
+    kubernetes.start_server()
+    kubernetes.kubectl("create", "secret", "generic", "first", "--from-literal=password=attack-at-dawn")
+    kubernetes.server.kill()
+    kubernetes.configure([QKMS, IDENTITY])
+    kubernetes.start_server()
+    assert kubernetes.rewrite() == {"k8s:enc:kms:v2:qkms": 1}
+    assert b"attack-at-dawn" in kubernetes.snapshot()
+    kubernetes.run_block("etcdctl compact")
+    assert b"attack-at-dawn" not in kubernetes.snapshot()
 
 
 def test_a_version_is_retired_only_after_its_secrets_are_rewritten(kubernetes, healthy):
