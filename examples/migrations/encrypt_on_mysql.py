@@ -18,7 +18,7 @@ from models import User  # your model, with the encrypted column
 from qkms_client.sqlalchemy import reencrypt
 
 COLUMN = r"`email` \S+( CHARACTER SET \w+)?( COLLATE \w+)?( \w+ NULL)?"
-UNIQUE = r"UNIQUE KEY \S+ \((`email`(\(32\))?|\(substr\(`email`,1,32\)\))\)"
+UNIQUE = r"UNIQUE KEY \S+ \((`email`(\(32\))?|\(substr\(`email`,1,32\)\))\)( USING HASH)?"
 
 
 def upgrade() -> None:

@@ -199,13 +199,16 @@ def guide(kms, tmp_path_factory):
     return SimpleNamespace(User=model, migrate=migrate)
 
 
-def fill(db):
-    db.define("users", "varchar(100) COLLATE utf8mb4_bin NOT NULL UNIQUE, passport blob")
+def fill(db, kind="varchar(100)"):
+    if kind.endswith("text") and "MariaDB" not in db.run("SELECT version()")[0][0]:
+        pytest.skip("only MariaDB has a unique index on a whole text")
+    db.define("users", f"{kind} COLLATE utf8mb4_bin NOT NULL UNIQUE, passport blob")
     db.run("INSERT INTO users (email) VALUES (:email)", [{"email": ADA}, {"email": EVE}])
 
 
-def test_the_migration_encrypts_a_column(db, guide):
-    fill(db)
+@pytest.mark.parametrize("kind", ["varchar(100)", "text"])
+def test_the_migration_encrypts_a_column(db, guide, kind):
+    fill(db, kind)
     for _ in range(2):  # An interrupted migration runs again.
         guide.migrate(db.engine)
     user = guide.User
