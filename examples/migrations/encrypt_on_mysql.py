@@ -19,6 +19,7 @@ from qkms_client.sqlalchemy import reencrypt
 
 COLUMN = r"`email` \S+( CHARACTER SET \w+)?( COLLATE \w+)?( \w+ NULL)?"
 UNIQUE = r"UNIQUE KEY \S+ \((`email`(\(32\))?|\(substr\(`email`,1,32\)\))\)( USING HASH)?"
+TOO_LONG = "SELECT count(*) FROM users WHERE length(email) > 65536"
 
 
 def upgrade() -> None:
@@ -34,6 +35,9 @@ def upgrade() -> None:
     column = bind.exec_driver_sql("SHOW FULL COLUMNS FROM users LIKE 'email'").one()
     if column.Collation not in (None, "utf8mb4_bin"):
         raise RuntimeError("email may ignore case; normalize its values, and make it utf8mb4_bin first")
+    # After an earlier run, the column holds ciphertexts, which may be longer.
+    if "`email` mediumblob" not in definition and bind.scalar(sa.text(TOO_LONG)):
+        raise RuntimeError("email has values of over 65,536 bytes, which cannot be encrypted; shorten them first")
     drops = "".join(f"DROP KEY {line.split()[2]}, " for line in lines if line.startswith("UNIQUE"))
     op.execute(f"ALTER TABLE users {drops}MODIFY email MEDIUMBLOB {'NOT NULL' if column.Null == 'NO' else ''}")
     with op.get_context().autocommit_block():

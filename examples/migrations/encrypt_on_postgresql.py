@@ -32,6 +32,7 @@ TYPE = """SELECT typname FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypi
     WHERE attrelid = 'users'::regclass AND attname = 'email'"""
 SCHEMA = """SELECT nspname FROM pg_namespace JOIN pg_class c ON relnamespace = pg_namespace.oid
     AND c.oid = 'users'::regclass"""
+TOO_LONG = "SELECT count(*) FROM users WHERE length(convert_to(email, 'UTF8')) > 65536"
 
 
 def upgrade() -> None:
@@ -41,6 +42,9 @@ def upgrade() -> None:
     kind = op.get_bind().scalar(sa.text(TYPE))
     if kind not in ("text", "varchar", "bytea"):
         raise RuntimeError("email may ignore case; normalize its values, and make it plain text first")
+    # After an earlier run, the column holds ciphertexts, which may be longer.
+    if kind != "bytea" and op.get_bind().scalar(sa.text(TOO_LONG)):
+        raise RuntimeError("email has values of over 65,536 bytes, which cannot be encrypted; shorten them first")
     schema = op.get_bind().scalar(sa.text(SCHEMA))
     op.execute("ALTER TABLE users DROP CONSTRAINT IF EXISTS users_email_key")  # from unique=True
     op.drop_index("ix_users_email", "users", schema=schema, if_exists=True)  # from index=True

@@ -219,6 +219,19 @@ def test_the_migration_encrypts_a_column(db, guide, kind):
             db.run(sa.insert(user).values(email=refused))
 
 
+def test_the_migration_changes_nothing_if_a_value_is_too_long(db, guide):
+    fill(db, "mediumtext")
+    longest = "è" * 32_768
+    db.run("UPDATE users SET email = :email WHERE id = 1", {"email": longest + "a"})
+    before = db.run("SHOW CREATE TABLE users")
+    with pytest.raises(RuntimeError, match="65,536 bytes"):
+        guide.migrate(db.engine)
+    assert db.run("SHOW CREATE TABLE users") == before
+    db.run("UPDATE users SET email = :email WHERE id = 1", {"email": longest})
+    for _ in range(2):
+        guide.migrate(db.engine)
+
+
 def test_the_steps_by_hand_convert_another_character_set(db, guide):
     db.run("CREATE TABLE users (id int PRIMARY KEY, email varchar(100) CHARACTER SET utf16)")
     db.run("INSERT INTO users VALUES (1, 'zoë@example.org')")
