@@ -251,8 +251,9 @@ async def test_commands_of_the_page(server, vault, node, tmp_path):
     async def step(script):
         return await run(names + script, {"NEW_TOKEN": node.token})
 
-    async def encrypt(side, key):
-        return await step(f"{side} write -field=ciphertext $mount/encrypt/{key} plaintext={DATA}")
+    async def encrypt(side, key, plaintext=DATA):
+        (tmp_path / "plaintext").write_text(plaintext)
+        return await step(f"{side} write -field=ciphertext $mount/encrypt/{key} plaintext=@plaintext")
 
     await step("old secrets enable -path=$mount transit; old write -f $mount/keys/tokens type=ed25519")
     stored = [await encrypt("old", "orders")]
@@ -266,7 +267,8 @@ async def test_commands_of_the_page(server, vault, node, tmp_path):
     await step(
         "old write -f $mount/keys/orders/rotate; old write $mount/keys/orders/config min_encryption_version=2"
     )
-    stored.append(await encrypt("old", "orders"))
+    large = text(bytes(100_000))  # Linux limits an argument to 128 KiB
+    stored.append(await encrypt("old", "orders", large))
     with pytest.raises(AssertionError):
         await step(f"{compare}[ $? = 0 ]")
     assert "and now its minimum versions" in await step(move)
@@ -280,9 +282,9 @@ async def test_commands_of_the_page(server, vault, node, tmp_path):
     assert (await node.admin.get_key("team:prod:unrelated")).primary_version == 1
     assert (await step(rewrap)).split() == ["2", "v3"]
     await step(retire)
-    for before, after in zip(stored, (tmp_path / "stored").read_text().split(), strict=True):
+    for data, before, after in zip((DATA, large), stored, (tmp_path / "stored").read_text().split(), strict=True):
         assert (await node.vault("team/prod/decrypt/orders", ciphertext=before)).status_code == 400
-        assert (await node.vault("team/prod/decrypt/orders", ciphertext=after)).json()["data"]["plaintext"] == DATA
+        assert (await node.vault("team/prod/decrypt/orders", ciphertext=after)).json()["data"]["plaintext"] == data
         assert len(b64decode(after[9:])) == len(b64decode(before[9:])) + 49
 
     await run(wrapped_import, of_node)
