@@ -8,9 +8,11 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
+from basics.eventually import eventually
 from qkms.v1 import crypto_pb2, key_pb2
 from qkms_client import STALE_OK, AsyncClient, Client, Grade
 from qkms_client import errors as e
+from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk, connect
 from sdk_rigs.scripted_nodes import Drop, Refuse, ScriptedCluster, header
 
@@ -227,6 +229,23 @@ async def test_a_call_connects_again_if_another_thread_has_closed_its_channel(cl
         for channel in client._connections.main.values():
             channel.close()
         assert (await asyncio.to_thread(client.get_key, "payments")).primary_version == 1
+
+
+async def test_a_call_is_retried_and_not_cancelled_if_its_channel_is_closed(cluster: ScriptedCluster) -> None:
+    async def has_arrived():
+        return cluster.total(CREATE)
+
+    cluster.on_all(CREATE, key_pb2.CreateKeyRequest, Ledger(lost_answers=0).create)
+    for node in cluster.nodes.values():
+        node.silent = True
+    async with AsyncClient(cluster.profile(timeout_s=patient(30), attempt_timeout_s=patient(10))) as client:
+        creation = asyncio.create_task(client.create_key("payments"))
+        await eventually(has_arrived)
+        for node in cluster.nodes.values():
+            node.silent = False
+        for channel in client._connections.take_all():
+            await channel.close()
+        assert (await creation).primary_version == 1
 
 
 async def test_a_closed_client_refuses_calls(cluster: ScriptedCluster, sdk: Sdk) -> None:
