@@ -124,3 +124,18 @@ def test_every_service_works_again_although_they_overload_the_node(handshake_s, 
     runtime = Runtime(0)
     runtime.run(restart)
     assert runtime.first_breach is None
+
+
+def test_a_slow_check_of_the_site_leaves_the_request_its_time():
+    async def lease_once():
+        node = Node(handshake_s=0, call_s=2)
+        node.is_up = True
+        working = asyncio.create_task(node.work())
+        client = node.connect()
+        request = crypto_pb2.LeaseKeyRequest(name="k")
+        assert await client._run(call(client._rules, request, crypto_pb2.LeaseKeyResponse, timeout=5))
+        working.cancel()
+
+    runtime = Runtime(0)
+    runtime.run(lease_once)
+    assert runtime.first_breach is None
