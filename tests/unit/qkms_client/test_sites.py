@@ -10,6 +10,7 @@ from one_node.local_node import local_node
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
 from qkms_client import DeclaredTopology, RootPolicy, Site, SiteLink
 from qkms_client import errors as e
+from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk
 from sdk_rigs.scripted_nodes import Refuse, header
 
@@ -71,12 +72,12 @@ def refuse(reason, **metadata):
     return script
 
 
-async def test_witness_is_asked_once_and_does_not_hide_the_real_error(cluster, sdk):
+async def test_witness_is_asked_once_and_does_not_hide_the_real_error(cluster, sdk, skipped_pauses):
     cluster.on_all(ENCRYPT, crypto_pb2.EncryptRequest, refuse("SEALED"))
     cluster.nodes["node-3"].on(ENCRYPT, crypto_pb2.EncryptRequest, refuse("ROOT_NOT_READY", witness="true"))
     while cluster.total(ENCRYPT) < 9:
-        with pytest.raises((e.Sealed, e.DeadlineExceeded)):
-            await sdk("encrypt", "payments", b"x", timeout=0.5)
+        with skipped_pauses(), pytest.raises(e.Sealed):
+            await sdk("encrypt", "payments", b"x", timeout=patient(2))
     assert len(cluster.nodes["node-3"].requests(ENCRYPT)) == 1
 
 
