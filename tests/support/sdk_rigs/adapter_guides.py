@@ -2,6 +2,7 @@
 
 import re
 import sys
+import threading
 from pathlib import Path
 from runpy import run_path
 from types import SimpleNamespace
@@ -30,12 +31,17 @@ def load_migration(database, model):
 
 
 def count_calls(monkeypatch, kms, *methods):
-    """Returns a list that receives the name of each call of these methods."""
+    """Returns a list that receives the name of each call of these methods in this thread.
+
+    Another thread may renew the leases of earlier tests at any time.
+    """
     calls = []
+    thread = threading.current_thread()
     for name in methods:
 
         def counted(*arguments, _name=name, _call=getattr(kms, name), **options):  # noqa: B008
-            calls.append(_name)
+            if threading.current_thread() is thread:
+                calls.append(_name)
             return _call(*arguments, **options)
 
         monkeypatch.setattr(kms, name, counted)
