@@ -102,7 +102,7 @@ def test_seals_restarts_recovery_and_backup(sealed_apart: World, tmp_path: Path)
     assert [path.stat().st_mode & 0o777 for path in shares] == [0o600] * 3
     share_options = [word for path in shares[1:] for word in ("--share-file", str(path))]
     wait_for("the epoch to be sealed to the shares", lambda: recoverable(world), 30.0)
-    assert f"epoch {root.epoch}" in run(world, "recovery", "verify", *share_options)
+    assert f"root epochs {root.epoch}" in run(world, "recovery", "verify", *share_options)
     backup = tmp_path / "backup"
     run(world, "backup", "save", str(backup))
     assert "intact; 1 key " in run(world, "backup", "verify", str(backup), *share_options)
