@@ -11,6 +11,7 @@ from qkms_chaos.simulation.cluster.qkd.site import DEAD
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import MemberNotReady, RelaysRefused
 from qkms_client.types import EpochState, Grade, RootPolicy, Site, SiteLink
+from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.sites.attachment import Attachment
 from qkms_qkd.errors import LinkError
 from simulations.directed import simulated, wait_for_root
@@ -74,6 +75,20 @@ async def test_the_root_rotates_under_every_leader_and_no_alarm_stays(sim, plan)
     for host in sim.members:
         assert await sim.operator.list_link_alarms(host.name) == []
         assert not (await sim.operator.status(host.name)).warnings
+
+
+@simulated(sites=parse(ONE_LINK))
+async def test_no_qkd_key_is_spent_on_the_site_of_a_seeder_that_confirms_last(sim, monkeypatch):
+    confirm = Voter._confirm
+
+    async def confirm_late(self, root):
+        if self._node_id == root.leader_id:
+            await asyncio.sleep(1)
+        await confirm(self, root)
+
+    await lead(sim, "node-1")
+    monkeypatch.setattr(Voter, "_confirm", confirm_late)
+    assert list_crossings(await rotate(sim)) == ["a>b"]
 
 
 @simulated(sites=parse(RING))

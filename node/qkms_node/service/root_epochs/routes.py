@@ -259,6 +259,8 @@ class Routes:
             return None
         ahead = sorted((node for node in holders if hops[node]), key=lambda node: hops[node] or 0).index(self.me)
         if pending is None:
+            if own is not Hop.DIRECT and self._is_seeder_near(root, receiver):
+                ahead = max(ahead, 1)
             return ahead + 1 if self._has_better_route(holders, receiver, own) else ahead
         is_stuck = self.has_sites and not self.can_collect(receiver, pending.leader_id)
         return ahead + 1 if own is Hop.DIRECT or (own < Hop.DOUBTFUL_LINK and is_stuck) else None
@@ -291,6 +293,14 @@ class Routes:
             if node == sender or self.share_site(node, sender)
             for peer, link in report.links.items()
         )
+
+    def _is_seeder_near(self, root: RootRecord, receiver: str) -> bool:
+        """Whether a staged root's seeder runs in the site of `receiver`, or is that node.
+
+        The seeder holds the root from the start, but another site may get it before the seeder has reported that.
+        """
+        is_seeding = root.state is EpochState.STAGED and root.leader_id in self.connected
+        return is_seeding and self.share_site(root.leader_id, receiver)
 
     def _has_better_route(self, holders: Iterable[str], receiver: str, hop: Hop) -> bool:
         """Whether a detour avoids a link that is down, relayed or doubtful."""
