@@ -88,3 +88,13 @@ async def test_a_burst_asks_once_for_the_port_instead_of_filling_the_shared_queu
         await asyncio.gather(*(kms.disable_key("k") for _ in range(2 * CROWD)))
     sent = Counter(each.method.rpartition("/")[2] for each in calls if not each.is_at_crypto_port)
     assert sent == {"ListEndpoints": 1, "DisableKey": CROWD if plan["crypto_port"] else 4 * CROWD}
+
+
+@simulated(policy="pqc_only", round_trip_ms=150)
+async def test_a_first_burst_of_reads_waits_for_no_port(sim):
+    await sim.operator.create_key("k")
+    kms = sim.connect(OPERATOR)
+    calls = []
+    sim.transport.disturbers.append(lambda _, call: calls.append(call.served))
+    await asyncio.gather(*(kms.get_key("k") for _ in range(2 * CROWD)))
+    assert [each.is_at_crypto_port for each in calls if each.method.endswith("/GetKey")] == [False] * 2 * CROWD
