@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from qkms_client.testing import MemoryServer
+from qkms_node.ledger.members.cluster_version import SUPPORTED
 
 ROOT = Path(__file__).parents[2]
 
@@ -17,6 +18,13 @@ def test_the_changelog_begins_with_this_version() -> None:
     newest = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0]
     assert project["version"] == version("qkms")
     assert newest == project["version"].removesuffix("-dev")
+
+
+def test_the_table_of_releases_has_the_cluster_version_of_this_one() -> None:
+    release = version("qkms").removesuffix("-dev")
+    assert re.search(
+        rf"(?m)^\| {release} \|[^|]*\| {SUPPORTED} \|", (ROOT / "docs/operate/upgrade.md").read_text()
+    )
 
 
 @pytest.mark.parametrize("page", ["CHANGELOG.md", "docs/operate/upgrade.md"])

@@ -13,8 +13,9 @@ from qkms_dev.cluster.process import Process
 
 ROOT = Path(__file__).parents[3]
 UV = shutil.which("uv") or str(ROOT / ".tools/bin/uv")
-LAST = "1baf706"
-"""The commit of the last release, 0.10.0."""
+LAST = "cd92633"
+"""The commit of the last release, 0.11.0."""
+LAST_CLUSTER_VERSION = 19
 
 
 def install(commit: str = "c338fb7") -> Path:

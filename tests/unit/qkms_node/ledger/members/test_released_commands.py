@@ -15,7 +15,7 @@ from tests.vectors.record_command_schemas import describe_commands
 
 from qkms_node.ledger.commands import COMMANDS
 from qkms_node.ledger.members.cluster_version import SUPPORTED, required_version
-from real_clusters.released import LAST
+from real_clusters.released import LAST, LAST_CLUSTER_VERSION
 
 VECTORS = Path(__file__).parents[4] / "vectors"
 RELEASES = {
@@ -27,6 +27,7 @@ RELEASES = {
     "e358c64": 16,
     "3c3d6d3": 17,
     "1baf706": 18,
+    "cd92633": 19,
 }
 """The cluster version of each recorded release. The commands of 0.2.0 have the same schemas as those of 0.3.0."""
 SCALARS = {
@@ -116,4 +117,5 @@ def test_released_fields_keep_their_defaults_and_new_fields_are_optional(commit)
 
 
 def test_the_last_release_is_recorded():
-    assert RELEASES[LAST] in (SUPPORTED - 1, SUPPORTED)
+    assert RELEASES[LAST] == LAST_CLUSTER_VERSION
+    assert LAST_CLUSTER_VERSION in (SUPPORTED - 1, SUPPORTED)
