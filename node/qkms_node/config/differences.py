@@ -20,7 +20,7 @@ from qkms_node.config.sections import Rule
 from qkms_node.config.tls import ListenerTls
 
 _TUNING = ("log.*", "limits.max_*", "raft.*_entries", "raft.dial", "rpc.drain_ms", "enrol.address", "*.kme_id")
-_TIMERS = ("*timeout*_ms", "*.retry_ms", "raft.heartbeat_ms", "raft.leader_fallback_ms")
+_TIMERS = ("*timeout*_ms", "*.retry_ms", "rpc.max_queued_ms", "raft.heartbeat_ms", "raft.leader_fallback_ms")
 _STRICTEST = {
     "*require_*": True,
     "*.refuse_*": True,

@@ -12,7 +12,7 @@ HSM = {"mode": "pkcs11", "module": "/opt/hsm/lib.so", "token_label": "qkms", "se
 KME = {"kme_id": "vendor", "kme_url": "https://10.0.9.1", "require_hybrid": True, "max_qber": 0.05}
 SETTINGS = {
     "seal": HSM,
-    "rpc": {"crypto_listen": "10.0.0.1:9204", "crypto_require_hybrid": True},
+    "rpc": {"crypto_listen": "10.0.0.1:9204", "crypto_require_hybrid": True, "max_queued_ms": 2_000},
     "enrol": {"listen": "0.0.0.0:29203"},
     "metrics": {"listen": "127.0.0.1:29400", "tls_listen": "10.0.0.1:9401"},
     "integrations": {

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -189,10 +189,11 @@ async def local_node(
     integrations: IntegrationsSection | None = None,
     trust_domains: tuple[TrustDomain, ...] = (),
     approvers: tuple[str, ...] = (),
+    rpc: Mapping[str, Any] | None = None,
 ) -> AsyncIterator[LocalNode]:
     """Starts a node and stops it at the end. The node seeds its own root, with grade PQC.
 
-    `ledger`: chunks of the initial state, as after a restart with a journal.
+    `ledger`: chunks of the initial state, as after a restart with a journal. `rpc`: fields of that section.
     """
     authority = DevelopmentPki(folder / "pki")
     material = authority.issue(Identity("node", "node-1"))
@@ -215,6 +216,7 @@ async def local_node(
         trust_domains,
     )
     settings = structs.replace(settings, access=structs.replace(settings.access, approvers=approvers))
+    settings = structs.replace(settings, rpc=structs.replace(settings.rpc, **(rpc or {})))
     settings.node.data_dir.mkdir(parents=True, exist_ok=True)
     replicas: list[LocalReplica] = []
     machines: list[StateMachine] = []

@@ -29,6 +29,8 @@ def test_paths_are_relative_to_the_configuration_file(tmp_path: Path) -> None:
         ('data_dir = "data"', "", "node"),
         ('listen = "127.0.0.1:9101"', 'listen = "9101"', "raft.listen"),
         ('listen = "127.0.0.1:9201"', 'listen = "127.0.0.1:9201"\nlisten_too = 1', "rpc"),
+        ("[rpc]\n", "[rpc]\nmax_queued_ms = 500\n", "rpc.max_queued_ms"),
+        ("[rpc]\n", "[rpc]\nmax_queued_ms = 2500\n", "rpc.max_queued_ms"),
         ('mode = "keyfile"', 'mode = "sticker"', "seal.mode"),
         ('kme_url = "https', 'kme_url = "http', "qkd.kme_url"),
         ('kme_url = "https://127.0.0.1:9301"', "", "qkd.kme_url: is required with protocol etsi014"),

@@ -28,6 +28,7 @@ def test_a_successor_gets_everything_at_its_own_host_and_learns_what_to_supply(r
     config, inherited = render()
     assert (config.seal.mode, config.seal.token_label, config.seal.key_file) == ("pkcs11", "qkms", None)
     assert (config.rpc.crypto_listen, config.rpc.crypto_require_hybrid) == ("10.0.0.4:9204", True)
+    assert config.rpc.max_queued_ms == 2_000
     assert (config.enrol.listen, config.enrol.address) == ("0.0.0.0:29203", "10.0.0.4:29203")
     assert (config.metrics.listen, config.metrics.tls_listen) == ("127.0.0.1:29400", "10.0.0.4:9401")
     listens = [section.listen for _, section in config.listener_sections]

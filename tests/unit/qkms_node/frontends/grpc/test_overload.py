@@ -1,8 +1,9 @@
-"""A backlog of one method delays no other method, and calls that expire are counted."""
+"""A backlog of one method delays no other method, its calls can be dropped, and calls that expire are counted."""
 
 import asyncio
 import os
 import threading
+import time
 
 import grpc
 import httpx
@@ -42,6 +43,21 @@ async def test_other_methods_overtake_a_backlog(tmp_path):
                 each.add_done_callback(ended.append)
             await asyncio.to_thread(lambda: [each.result(patient(20)) for each in (*backlog, *others)])
     assert set(others) <= set(ended[: BACKLOG // 2])
+
+
+async def test_a_node_with_a_short_queue_drops_the_calls_behind_a_stall(tmp_path):
+    """grpcio ignores an option whose name it does not know."""
+    async with local_node(tmp_path, rpc={"max_queued_ms": 1_000}) as node, node.channel() as first:
+        await create_key(first, "cards")
+        trusted = credentials(node.authority.issue(ALICE), node.authority.certificate_path)
+        with grpc.secure_channel(node.address, trusted) as channel:
+            encrypt = crypto_pb2_grpc.CryptoServiceStub(channel).Encrypt
+            await asyncio.to_thread(encrypt, ENCRYPT)
+            backlog = [encrypt.future(ENCRYPT) for _ in range(20)]
+            time.sleep(1 + patient(0.5))  # noqa: ASYNC251 - stalls the node, which shares this event loop
+            codes = await asyncio.to_thread(lambda: {each.code() for each in backlog})
+            assert codes - {grpc.StatusCode.OK} == {grpc.StatusCode.CANCELLED}
+            assert (await asyncio.to_thread(encrypt, ENCRYPT)).ciphertext
 
 
 @pytest.mark.parametrize("listener", ["rpc", "crypto"])

@@ -298,6 +298,14 @@ def test_a_node_in_the_place_of_a_removed_one_is_named(node, is_removed):
     assert ("the removed b; the lost cluster last had c at 10.0.0.3" in str(report.differences)) is is_removed
 
 
+def test_a_lost_limit_of_the_queue_is_reported_but_weakens_nothing():
+    init("old", TWO)
+    init("new", TWO)
+    edit("old/a", rpc={"max_queued_ms": 2_000})
+    [rpc] = compare().differences
+    assert (rpc.changes, rpc.may_weaken) == (("rpc.max_queued_ms was 2000, and is now 30000",), False)
+
+
 def test_a_lost_deny_rule_may_weaken_the_cluster():
     init("old", TWO)
     init("new", TWO)
