@@ -13,7 +13,7 @@ from qkms_chaos.bench.api.command import bench_api_command
 from qkms_chaos.bench.api.learners import bench_learners_command
 from qkms_chaos.bench.clients.handshakes import bench_handshakes_command
 from qkms_chaos.bench.clients.logins import bench_logins_command
-from qkms_chaos.bench.clients.services import bench_services_command
+from qkms_chaos.bench.fleet.command import bench_services_command
 from qkms_chaos.bench.raft.command import bench_consensus_command, bench_snapshots_command
 from qkms_chaos.bench.records.capacity import bench_capacity_command
 from qkms_chaos.bench.records.keys import bench_keys_command

@@ -1,1 +1,1 @@
-"""What many clients cost: `bench-logins` and `bench-services`, each in the module of its name."""
+"""What it costs to admit many clients: `bench-logins` and `bench-handshakes`, each in the module of its name."""
