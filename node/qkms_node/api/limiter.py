@@ -1,4 +1,4 @@
-"""Shares a node's concurrent calls, memory and event loop between principals, across all listeners."""
+"""Shares a node's concurrent calls, watches, memory and event loop between principals, across all listeners."""
 
 from qkms_node.api.intake import Intake
 from qkms_node.api.turns import Turns
@@ -44,8 +44,9 @@ class Budget:
 class Limiter:
     """The budgets of a node."""
 
-    def __init__(self, max_calls: int, max_buffered_mib: int) -> None:
-        self.calls = Budget(max_calls, max_calls * 3 // 4, "concurrent calls and watches")
+    def __init__(self, max_calls: int, max_watches: int, max_buffered_mib: int) -> None:
+        self.calls = Budget(max_calls, max_calls * 3 // 4, "concurrent calls")
+        self.watches = Budget(max_watches, max_watches * 3 // 4, "watches")
         self.urgent_calls = Budget(URGENT_CALLS, URGENT_CALLS_OF_ONE, "concurrent urgent calls")
         """For urgent operations that do not fit otherwise. These need no bytes."""
         self.bytes = Budget(max_buffered_mib * MIB, max_buffered_mib * MIB // 4, "bytes of requests and responses")
@@ -54,5 +55,5 @@ class Limiter:
 
 
 def _exhausted(why: str) -> QkmsError:
-    message = f"{why}; wait for calls to end, or use another node"
+    message = f"{why}; wait for some to end, or use another node"
     return QkmsError("RESOURCE_EXHAUSTED", message, retry_after_s=RETRY_AFTER_S)

@@ -50,6 +50,8 @@ class Operation(Generic[Request, Response]):
     """For a handler that takes a list, returns all of a request that its admission depends on (`read_each`)."""
     urgent: bool = False
     """Whether the operation withdraws access or reports status, so that a busy node must serve it."""
+    is_watch: bool = False
+    """Whether it is a stream that is mostly idle, and counts against the limit of watches instead of calls."""
     audited: Audited = Audited.BEFORE_RESPONSE
     administers: bool = False
     """Whether the operation involves neither keys nor roots."""
@@ -68,6 +70,7 @@ class _Options(TypedDict, total=False):
     cost: Callable[[Any], int]
     kind: Callable[[Any], Hashable]
     urgent: bool
+    is_watch: bool
     audited: Audited
     administers: bool
     at_witness_for_nodes: bool

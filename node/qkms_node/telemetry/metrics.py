@@ -71,7 +71,10 @@ class Metrics:
         self._of_calls: dict[tuple[str, str, str], tuple[Counter, _BulkHistogram]] = {}
         self.call_counts: dict[str, int] = {}
         """Finished calls by code, for the status."""
-        self.calls_in_flight = Gauge("qkms_rpc_in_flight", "Calls in progress.", registry=registry)
+        self.calls_in_flight = Gauge(
+            "qkms_rpc_in_flight", "Calls in progress, including watches.", registry=registry
+        )
+        self.watches = Gauge("qkms_watches", "Open watches, which `limits.max_watches` limits.", registry=registry)
         self.abandoned_calls = Counter(
             "qkms_rpc_abandoned",
             "Calls that expired or were cancelled before their response, by method. It leaves out watches, and "

@@ -1,15 +1,15 @@
 """Conditions that a node meets in the same way on every frontend. Each returns what the rows should get."""
 
-import asyncio
 import time
 from types import SimpleNamespace
 
+from one_node.local_node import BOB
 from protocols.frontend_rows import PROCESS, PROTECT
 from protocols.frontend_subject import MAX_CALLS
-from qkms.v1 import key_pb2, key_pb2_grpc
 from qkms_client import Rule
 from qkms_node.api import pipeline
 from qkms_node.audit.chain_files import ChainFiles
+from qkms_node.config.sections import DEFAULT_WATCHES
 
 
 def by_use(protect, process, kind=None):
@@ -30,9 +30,9 @@ async def allowed(node, subject):
 
 
 async def concurrency_limit(node, subject):
-    watch = key_pb2_grpc.KeyServiceStub(node.rpc).WatchKeys
-    node.watches = [watch(key_pb2.WatchKeysRequest()) for _ in range(MAX_CALLS * 3 // 4)]
-    await asyncio.gather(*(each.read() for each in node.watches))
+    limiter = node.api.pipeline.limiter
+    limiter.calls.add(BOB.uri, MAX_CALLS * 3 // 4)
+    limiter.watches.add(BOB.uri, DEFAULT_WATCHES * 3 // 4)
     # Urgent operations pass the limit. This keeps them from changing anything.
     await node.admin.update_policy("bob", [Rule(("keys.watch",))])
     urgent = list_urgent(node)

@@ -215,7 +215,7 @@ class KeyHandlers(Handlers):
             replayed=outcome.replayed,
         )
 
-    @read("keys.watch")
+    @read("keys.watch", is_watch=True)
     async def WatchKeys(self, caller: Caller, request: pb.WatchKeysRequest) -> AsyncGenerator[Any]:
         # Serialized responses, which the server passes on as they are.
         key_id = fields.key_name("name", request.name) if request.name else ""

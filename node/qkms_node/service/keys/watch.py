@@ -6,7 +6,7 @@ delivered at least once.
 
 There are no queues: each watcher has a position in the one list of events. A slow watcher holds one delivery and
 delays nobody. When the list has moved past its position, the watch ends with HISTORY_COMPACTED. Watchers with the
-same principal, filter and position share one delivery.
+same principal, filter and position share one delivery. Between deliveries they sleep (`idle_watches`).
 
 A watch whose position is in an earlier history gets an event for each key instead, and continues.
 """
@@ -24,6 +24,7 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.keys.internal import INTERNAL
 from qkms_node.ledger.records import EventRecord, EventType
 from qkms_node.service.access.authorization import admit
+from qkms_node.service.keys.idle_watches import IdleWatches
 from qkms_node.service.keys.listing import KeyFilter, scan
 from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness, Level
 from qkms_node.service.ledger.store import LedgerStore
@@ -90,11 +91,12 @@ class Watch:
         self._closing = False
         self._shared: dict[_Position, Delivery] = {}
         self._shared_at = -1
+        self._idle = IdleWatches(store, self._visible)
 
     def close(self) -> None:
         """Ends every watch with SHUTTING_DOWN, so that clients resume at another node immediately."""
         self._closing = True
-        self._store.wake()
+        self._idle.wake_all()
 
     async def watch(self, principal: str, key_id: str, resume_token: str) -> AsyncIterator[Delivery]:
         """Yields deliveries forever. Raises QkmsError, such as HISTORY_COMPACTED."""
@@ -120,7 +122,7 @@ class Watch:
             if delivery.events or time.monotonic() - sent_s >= BOOKMARK_S:
                 yield delivery
             else:
-                await self._wait_for_revision(after, sent_s + BOOKMARK_S - time.monotonic())
+                after = await self._idle.sleep(principal, key_id, after, sent_s + BOOKMARK_S - time.monotonic())
                 continue
             sent_s = time.monotonic()
         raise QkmsError("SHUTTING_DOWN", "this node is stopping; resume the watch at another node", 0.1)
@@ -154,9 +156,6 @@ class Watch:
             events = []
             await asyncio.sleep(0)
         yield Delivery(tuple(events), token(revision), revision)
-
-    async def _wait_for_revision(self, revision: int, timeout_s: float) -> None:
-        await self._store.wait_for(lambda state: self._closing or state.revision > revision, timeout_s)
 
     def _after(self, principal: str, key_id: str, after: int) -> tuple[Delivery, int]:
         """Returns what a caller may see after a revision, and the revision up to which that is complete."""

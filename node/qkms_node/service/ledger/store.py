@@ -106,6 +106,7 @@ class LedgerStore:
         self._applied = 0
         self._changed = asyncio.Event()
         self._wake_pending = False
+        self._subscribers: list[Callable[[], None]] = []
         self._view = _View(self._lock, self._state)
         # What each principal holds; read them within a view.
         self.requests = PrincipalUsage()
@@ -228,6 +229,10 @@ class LedgerStore:
         with self._view as state:
             return bool(condition(state))
 
+    def subscribe(self, notify: Callable[[], None]) -> None:
+        """Has `notify` called on the event loop after the ledger has changed. One call may cover many changes."""
+        self._subscribers.append(notify)
+
     def wake(self) -> None:
         """Wakes every waiter to check its condition again."""
         if not self._wake_pending and not self._loop.is_closed():
@@ -239,3 +244,5 @@ class LedgerStore:
         self._wake_pending = False
         self._changed.set()
         self._changed = asyncio.Event()
+        for notify in self._subscribers:
+            notify()

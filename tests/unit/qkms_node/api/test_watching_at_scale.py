@@ -152,3 +152,21 @@ async def test_bookmarks_advance_the_token_past_filtered_events(
         await eventually(advanced)
         busy.cancel()
         watch.cancel()
+
+
+async def test_the_changes_of_other_keys_do_not_wake_a_watch(
+    node: LocalNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    looks = []
+    look = watching.Watch._after
+    monkeypatch.setattr(watching, "BOOKMARK_S", 3_600)
+    monkeypatch.setattr(watching.Watch, "_after", lambda *given: looks.append(given[2]) or look(*given))
+    async with node.channel() as channel:
+        await create_key(channel, "sleepy")
+        watch: Any = key_pb2_grpc.KeyServiceStub(channel).WatchKeys(key_pb2.WatchKeysRequest(name="keys/sleepy"))
+        await watch.read()
+        await change(channel, "quiet", ROUNDS)
+        assert looks.count("sleepy") <= 2
+        first, _ = await change(channel, "sleepy", 1)
+        assert (await watch.read()).events[0].revision == first
+        watch.cancel()
