@@ -13,7 +13,7 @@ from itertools import repeat
 from pathlib import Path
 
 import click
-from imperfections import Balancer, Distance, Failover, SlowCores, SlowKme, UnevenSyncs
+from imperfections import Balancer, Deployment, Distance, Failover, ForgetfulNat, SlowCores, SlowKme, UnevenSyncs
 
 from qkms_chaos.faults.toxiproxy_server import ToxiproxyServer
 from qkms_dev.cluster.waits import VARIABLE
@@ -24,12 +24,14 @@ ROWS = {
     "syncs": (UnevenSyncs, {"service": 20, "changes": 300, "threads": 6, "hvac": 8}),
     "distance": (Distance, {"reads": 500, "changes": 200, "scripts": 4, "leases": 3, "watch": 3, "root": 5}),
     "balancer": (Balancer, {"scripts": 6, "service": 3}),
+    "nat": (ForgetfulNat, {"service": 8, "threads": 8, "quiet": 8, "worker": 8}),
     "cores": (SlowCores, {"service": 4, "reads": 200, "changes": 60, "hvac": 4, "encryptor": 5}),
+    "burst": (Deployment, {"grpcio": 3_000}),
     "kme": (SlowKme, {"encryptor": 15, "root": 5}),
     "failover": (Failover, {"service": 5, "threads": 5, "leases": 5, "watch": 5, "hvac": 5, "encryptor": 5}),
 }
 """For each imperfection, the programs that meet it, with their sizes: the calls of a `gather`, or else seconds."""
-ONLY_NODES = ("hvac", "encryptor", "root")
+ONLY_NODES = ("hvac", "encryptor", "root", "grpcio")
 """Programs whose result does not depend on the SDK. The checkout's Python runs them."""
 OLD = ("old", "old")
 COLUMNS = {

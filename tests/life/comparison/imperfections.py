@@ -8,14 +8,16 @@ import ssl
 import sys
 import time
 import tomllib
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from itertools import count
 from pathlib import Path
 from statistics import fmean
 
 import tomli_w
+from nat import Nat
 
 from kmes import faulty_kme
+from qkms.addresses import split_address
 from qkms.pki.development import Identity
 from qkms_chaos.faults.faulty_disk import FaultyDisk, build_shim
 from qkms_chaos.faults.network import CLIENTS, between
@@ -214,6 +216,36 @@ class Balancer(Distance):
         self.profile_changes = {"endpoints": {"balancer": f"{HOST}:{port}"}, "pin_endpoints": True}
         certificates = {ssl.get_server_certificate((HOST, port), timeout=10) for _ in 2 * servers}
         require(len(certificates) == len(servers), "the balancer does not take the nodes in turn")
+
+
+class ForgetfulNat(Deployment):
+    """A NAT or balancer silently forgets the connections to all nodes, five seconds after the program's start."""
+
+    def connect(self, toxiproxy):
+        return self.enter_context(closing(Nat(self.layout)))
+
+    def impair(self):
+        address = split_address(self.network.rpc("node-1"))
+        with socket.create_connection(address, timeout=2) as forgotten:
+            time.sleep(0.5)
+            self.network.forget()
+            try:
+                ssl.create_default_context().wrap_socket(forgotten, server_hostname=HOST)
+            except OSError as error:
+                require(isinstance(error, TimeoutError), f"a forgotten connection is not silent: {error!r}")
+        ssl.get_server_certificate(address, timeout=10)
+        self.network.close_forgotten()
+
+    def disturb(self, is_running):
+        time.sleep(5)
+        self.network.forget()
+        accepted = self.network.accepted
+        try:
+            while is_running():
+                time.sleep(0.05)
+            require(self.network.accepted > accepted, "the program never connected again")
+        finally:
+            self.network.close_forgotten()
 
 
 class SlowCores(Deployment):

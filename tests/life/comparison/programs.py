@@ -18,7 +18,7 @@ from pathlib import Path
 from threading import Thread
 from uuid import uuid4
 
-from qkms_client import AsyncClient, Client, QkmsError
+from qkms_client import AsyncClient, Client, QkmsError, load_profile
 from qkms_client.types import Grade
 
 FOLDER = Path(sys.argv[2])
@@ -66,7 +66,7 @@ def repeat(pause_s):
         time.sleep(pause_s)
 
 
-async def start_calls(send, count, pause_s=0.0):
+async def start_calls(send, count, pause_s=0.0, prepare=None):
     """Starts calls on one `AsyncClient`, without waiting for earlier ones."""
 
     async def one(number):
@@ -75,12 +75,34 @@ async def start_calls(send, count, pause_s=0.0):
             await send(kms)
 
     async with AsyncClient.from_profile(PROFILE) as kms:
+        if prepare:
+            await prepare(kms)
         (FOLDER / "started").touch()
         await asyncio.gather(*map(one, range(count)))
 
 
 def service():
     asyncio.run(start_calls(lambda kms: kms.encrypt(KEY, CARD), 80 * SIZE, 1 / 80))
+
+
+def quiet():
+    """Makes one call a second. It first asks each node for its status, and so has a young connection to each."""
+
+    async def greet(kms):
+        for node in kms.profile.endpoints:
+            await kms.status(node=node)
+
+    asyncio.run(start_calls(lambda kms: kms.encrypt(KEY, CARD), SIZE, 1.0, greet))
+
+
+def worker():
+    """Like `quiet`, but with the blocking client, whose next call waits for the last."""
+    with Client.from_profile(PROFILE) as kms:
+        for node in kms.profile.endpoints:
+            kms.status(node=node)
+        for _ in repeat(1):
+            with call():
+                kms.encrypt(KEY, CARD)
 
 
 def reads():
@@ -164,6 +186,34 @@ def hvac():
         with call(exceptions.VaultError, RequestException):
             ciphertext = transit.encrypt_data(KEY, plaintext="aGVsbG8=")["data"]["ciphertext"]
             assert transit.decrypt_data(KEY, ciphertext)["data"]["plaintext"] == "aGVsbG8="
+
+
+def grpcio():
+    """A client without the SDK, and without retries, sends all its calls at once to one node."""
+    import grpc
+
+    from qkms.v1 import crypto_pb2, crypto_pb2_grpc
+
+    profile = load_profile(PROFILE)
+    files = (path.read_bytes() for path in (profile.ca, profile.private_key, profile.certificate))
+    credentials = grpc.ssl_channel_credentials(*files)
+    request = crypto_pb2.EncryptRequest(name=f"keys/{KEY}", plaintext=CARD)
+
+    async def send(stub):
+        with call():
+            try:
+                assert (await stub.Encrypt(request, timeout=4 * PATIENCE_S)).ciphertext
+            except grpc.RpcError as error:
+                raise Lost(error.code().name) from None
+
+    async def send_all():
+        options = [("grpc.enable_retries", 0)]
+        async with grpc.aio.secure_channel(profile.endpoints["node-2"], credentials, options) as channel:
+            stub = crypto_pb2_grpc.CryptoServiceStub(channel)
+            (FOLDER / "started").touch()
+            await asyncio.gather(*(send(stub) for _ in range(SIZE)))
+
+    asyncio.run(send_all())
 
 
 def encryptor():
