@@ -18,6 +18,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 from google.protobuf.message import Message
 from google.rpc import error_details_pb2, status_pb2
 
+from qkms.batchable import CRYPTO_GROUP, CRYPTO_PORT
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms.v1 import cluster_pb2, common_pb2
 from qkms_client import Profile
@@ -65,6 +66,8 @@ class ScriptedNode(grpc.GenericRpcHandler):
     calls: list[tuple[str, Message]] = field(default_factory=list)
     peers: list[str] = field(default_factory=list)
     silent: bool = False
+    crypto_port: int = 0
+    """The port that its responses offer."""
 
     def on(self, method: str, request: type[Message], script: Script) -> None:
         """Lets `script` answer `Service/Method` from now on."""
@@ -111,6 +114,8 @@ class ScriptedNode(grpc.GenericRpcHandler):
     def _answering(self, path: str, script: Script) -> Callable[[Message, Context], Awaitable[Message]]:
         async def answer(request: Message, context: Context) -> Message:
             number = await self._arrived(path, request, context)
+            if self.crypto_port:
+                context.set_trailing_metadata(((CRYPTO_PORT, str(self.crypto_port)), CRYPTO_GROUP))
             try:
                 return script(request, number)
             except (Refuse, Drop) as end:

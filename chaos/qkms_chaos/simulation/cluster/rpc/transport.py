@@ -100,8 +100,8 @@ class Transport:
         runtime.patch(grpc.aio, "secure_channel", lambda address, pem, **_: Channel(self, address, pem))
         runtime.patch(grpc, "ssl_channel_credentials", lambda _roots, _key, certificate: certificate)
         # A simulated probe sees no certificate of a node, and a client opens no channel without one.
-        runtime.patch(BaseCredentials, "current", lambda credentials, _: credentials._read_pem()[1])
-        runtime.patch(AsyncRunner, "_probe", lambda _, address, timeout_s, _node: self._probe(address, timeout_s))
+        runtime.patch(BaseCredentials, "current", lambda credentials, *_, **__: credentials._read_pem()[1])
+        runtime.patch(AsyncRunner, "_probe", lambda _, address, timeout_s, *__: self._probe(address, timeout_s))
         runtime.substitute(ReloadingCredentials, lambda *_, **__: SimpleNamespace(credentials=lambda: None))
         runtime.patch(Sweeper, "run", lambda _: asyncio.Event().wait())
         runtime.patch(Listener, "start", lambda listener: self._start_crypto_port(listener))
