@@ -133,7 +133,8 @@ def open_nodes(folder: Path, shares: CoreShares, lease_s: float) -> Iterator[Nod
     topology = replace(mesh, cluster=replace(mesh.cluster, root_policy="pqc_only"), kmes=[], links=[])
     layout = open_layout(folder, services=(*SERVICES, SERVICE), topology=topology, declared=False)
     metrics = dict(zip(layout.nodes, free_ports(NODES), strict=True))
-    overrides = {node: {"metrics": {"listen": f"{HOST}:{port}"}} for node, port in metrics.items()}
+    log = {"served_calls": False}  # as `qkms-node init` sets it
+    overrides = {node: {"metrics": {"listen": f"{HOST}:{port}"}, "log": log} for node, port in metrics.items()}
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster(layout, None, overrides))
         stack.callback(cluster.kill)  # An orderly stop would take long on a share of a core.

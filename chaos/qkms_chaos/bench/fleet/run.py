@@ -149,7 +149,7 @@ class _Run:
     def _start(self) -> None:
         plan, nodes, result = self._plan, self._nodes, self._result
         nodes.limit(plan.core_share)
-        rest_s = min(plan.steady_s, IDLE_S) / 3
+        rest_s = min(plan.steady_s, IDLE_S)
         used_s = nodes.read_cpu_s()
         time.sleep(rest_s)
         result.empty_cores = (nodes.read_cpu_s() - used_s) / rest_s
