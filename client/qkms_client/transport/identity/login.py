@@ -227,7 +227,8 @@ class LoginCredentials(BaseCredentials):
         self._retry_at = ended + draw_delay(error, self._failures)
         if self.identity is not None and ended < self._valid_until:
             wait = min(_back_off(RENEWAL_S, self._failures), (self._valid_until - ended) / 2)
-            self._renew_at = max(self._retry_at, ended + wait)
+            if not self._is_early:  # after an outage, every client would log in, and replace its connections
+                self._renew_at = max(self._retry_at, ended + wait)
             if self._error is None or self._error.reason != error.reason:
                 end = f"{self.identity.result.expire_time:%Y-%m-%d %H:%M:%S} UTC"
                 log.warning("cannot log in again, and the certificate expires on %s: %s", end, error)

@@ -117,6 +117,15 @@ def test_a_node_that_stays_silent_gets_a_new_connection_only_twice_a_minute():
     assert times_out(81)
 
 
+def test_nodes_that_are_all_silent_share_those_connections():
+    connections = Connections()
+
+    def times_out(begun):
+        return connections.is_silent(f"node-{begun % 3}", Event(begun + 3, error=DeadlineExceeded("late")), begun)
+
+    assert list(filter(times_out, range(0, 60, 4))) == [0, 4, 40]
+
+
 def test_cancelled_attempts_add_up_until_a_response():
     connections = Connections()
     assert not connections.is_silent_after_cancel("node", 0, 2, limit_s=3)

@@ -142,6 +142,17 @@ def test_a_refused_handshake_brings_the_renewal_forward(pod):
     assert len(pod.attempts) < 10
 
 
+def test_a_search_for_members_during_an_outage_causes_no_login_after_it(pod):
+    pod.call()
+    pod.call_until(60)
+    pod.failure = Unavailable("down")
+    pod.credentials.look_for_members()
+    pod.call_until(70)
+    pod.failure = None
+    pod.call_until(600)
+    assert len(pod.attempts) == 2
+
+
 def test_an_attempt_that_hangs_is_given_up(pod, monkeypatch):
     monkeypatch.setattr(module, "start", lambda *_: True)
     with pytest.raises(Unavailable, match="in time"):
