@@ -68,6 +68,21 @@ def test_approvers_who_renew_daily_stay_quiet_even_if_they_never_connect_otherwi
         assert check(lives, day) == ({}, [])
 
 
+def test_short_certificates_are_announced_only_after_their_renewal_is_due(monkeypatch):
+    lives = Lives(monkeypatch)
+    own = [lives.issue(name, days=30) for name in APPROVERS]
+    for each in own:
+        lives.use(each)
+    for day in range(1, 65):
+        if day % 11 == 0 and day < 50:
+            own = [lives.on(day).renew(each, days=30) for each in own]
+            for each in own:  # `cert renew` connects once with its result
+                lives.use(each)
+        assert check(lives, day) == ({}, []), day
+    unready, ends = check(lives, 66)
+    assert (list(unready), ends) == (APPROVERS, [74])
+
+
 def test_a_certificate_counts_only_under_a_trusted_ca_and_once_it_is_used(monkeypatch):
     lives = Lives(monkeypatch)
     lives.use(lives.issue(BOB, ca="replaced"))

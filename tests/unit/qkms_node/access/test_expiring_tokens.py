@@ -4,6 +4,7 @@ import time
 from datetime import timedelta
 
 import pytest
+from msgspec import UNSET
 
 from ledgers.certificate_lives import DAY_MS, Lives
 from ledgers.ledger_world import request
@@ -12,6 +13,7 @@ from qkms_client import AsyncClient
 from qkms_node.access import expiring_tokens
 from qkms_node.access.expiring_tokens import ExpiringTokens
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.members.cluster_version import RELEASE_0_11
 from qkms_node.ledger.store.snapshot import restore, snapshot
 
 
@@ -54,6 +56,25 @@ def test_the_days_of_the_warning_and_the_page(lives, ttl, max_ttl, renewed_after
             assert each.subject == "vault"
             seen.setdefault(each.expires_s is not None, day)
     assert (seen.get(False), seen.get(True)) == (warned, paged)
+
+
+@pytest.mark.parametrize(("increment", "warned"), [(2, None), (8, 45), (0, 61)])
+def test_a_token_is_judged_by_the_increment_of_its_last_renewal(lives, increment, warned):
+    """The daily renewals end on day 39."""
+    tokens = ExpiringTokens()
+    create(lives, 30)
+    seen = []
+    for day in range(1, 70):
+        lives.on(day).world.do(c.RenewToken(request(), "t", increment * DAY_MS) if day < 40 else c.AdvanceTime())
+        if tokens.list_findings(restore(snapshot(lives.on(day + 0.6).state))):
+            seen.append(day)
+    assert min(seen, default=None) == warned
+
+
+def test_the_increment_is_not_recorded_while_a_member_could_not_read_it(monkeypatch):
+    lives = Lives(monkeypatch, RELEASE_0_11)
+    create(lives, 30)
+    assert lives.world.do(c.RenewToken(request(), "t", 2 * DAY_MS)).token.increment_ms is UNSET
 
 
 def test_a_login_is_not_announced(lives):
