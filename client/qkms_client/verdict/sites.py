@@ -5,9 +5,10 @@ Clients may be bound to their site, so keys that are served somewhere are not se
 
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import timedelta
 
-from qkms.findings import CATALOGUE
+from qkms.findings import CATALOGUE, name_link
 from qkms_client.types import NodeStatus
 from qkms_client.verdict.checks import describe_duration
 from qkms_client.verdict.findings import Finding, build_finding
@@ -19,6 +20,14 @@ from qkms_client.verdict.members import (
     has_quorum,
     is_superseded,
     list_slow_disks,
+)
+
+_WITHOUT_KEYS = ("link-down", "store-empty", "qber-high")
+_OF_CONNECTIONS = ("no-quorum", "site-not-served", "connection-broken", "node-lagging", "may-not-vote")
+_REPAIR_LINK = (
+    "First repair the QKD link or start its KMEs, because raft.link_keys is require_qkd, and the nodes cannot "
+    "connect without its keys. Check it with qkms links "
+    "(docs/operate/troubleshooting.md#a-node-that-requires-qkd-keys-stays-disconnected)"
 )
 
 
@@ -79,3 +88,28 @@ def check_connections(found: Survey) -> Iterator[Finding]:
         if one in places and other in places:
             message = f"{places[one]} and {places[other]} both run, but have no Raft connection"
             yield build_finding("connection-broken", message, subjects=(one, other))
+
+
+def blame_link(finding: Finding, found: Survey) -> Finding:
+    """Advises the repair of the QKD link, if the finding is about nodes that wait for its keys to connect.
+
+    While a member gives no status, there may be a second cause, so the finding's own advice follows.
+    """
+    if finding.name not in _OF_CONNECTIONS:
+        return finding
+    waiting = set()
+    for node, status in found.statuses.items():
+        failed = {each.subject for each in status.findings if each.code in _WITHOUT_KEYS}
+        for peer in status.members:
+            is_cut_off = peer.id in found.statuses and (peer.silent or not peer.connected)
+            if is_cut_off and name_link(node, peer.id) in failed and _requires_qkd(found, node, peer.id):
+                waiting |= {node, peer.id}
+    waiting |= {member.site for member in found.members if member.id in waiting}
+    if not waiting or (finding.name != "no-quorum" and not waiting.issuperset(finding.subjects)):
+        return finding
+    rest = f". {finding.advice}" if len(found.statuses) < len(found.members) else ""
+    return replace(finding, advice=_REPAIR_LINK + rest)
+
+
+def _requires_qkd(found: Survey, *nodes: str) -> bool:
+    return any(found.statuses[node].settings.get("raft.link_keys") == "require_qkd" for node in nodes)

@@ -1,6 +1,7 @@
 """Notices that a node stays too busy to respond in time, although it is ready and has a quorum. Pure.
 
-One client may cancel hundreds of calls at once. So only three bad periods in a row count.
+One client may cancel hundreds of calls at once. So it takes three bad periods among the last six,
+which also notices calls that expire in waves.
 """
 
 from collections import Counter, deque
@@ -8,9 +9,10 @@ from dataclasses import dataclass, field
 
 from qkms.findings import Report
 
-PERIOD_S = 10
-PERIODS = 3
-MIN_ABANDONED = 10
+PERIOD_S = 5
+PERIODS = 6
+MIN_BAD_PERIODS = 3
+MIN_ABANDONED = 5
 MIN_SHARE = 0.1
 
 
@@ -40,10 +42,10 @@ class ExpiringCalls:
         self._find_period(now_s).abandoned[method] += 1
 
     def list_findings(self, now_s: float) -> list[Report]:
-        """Returns a finding if each of the last complete periods was bad. Any thread may call this."""
+        """Returns a finding if enough of the last complete periods were bad. Any thread may call this."""
         current = int(now_s // PERIOD_S)
         recent = [each for each in list(self._periods) if current - PERIODS <= each.number < current]
-        if len(recent) < PERIODS or not all(each.is_bad for each in recent):
+        if sum(each.is_bad for each in recent) < MIN_BAD_PERIODS:
             return []
         abandoned = sum((each.abandoned for each in recent), Counter[str]())
         [(method, _)] = abandoned.most_common(1)

@@ -165,9 +165,19 @@ class BackupFolder:
 
     def require_space(self, size: int) -> None:
         """Raises OSError if writing `size` bytes here could stop the node's journal."""
-        is_shared = self.path.stat().st_dev == self._data_dir.stat().st_dev
-        if is_shared and shutil.disk_usage(self.path).free - size < JOURNAL_RESERVE_BYTES:
+        if self._shares_disk() and shutil.disk_usage(self.path).free - size < JOURNAL_RESERVE_BYTES:
             raise OSError(errno.ENOSPC, "the last 256 MiB of this disk are reserved for the node's journal")
+
+    def count_fitting(self) -> int | None:
+        """Returns how many more backups of the newest one's size fit; None without a backup or a disk's size."""
+        try:
+            sizes = [path.stat().st_size for path in sorted(self.list_paths())[-1:]]
+        except FileNotFoundError:  # another program has moved it away
+            return None
+        disk = shutil.disk_usage(self.path)
+        if not any(sizes) or not disk.total:
+            return None
+        return max(0, disk.free - JOURNAL_RESERVE_BYTES * self._shares_disk()) // sizes[0]
 
     def delete(self, backup: Stored) -> None:
         """Deletes a backup, which another node may be deleting too."""
@@ -180,6 +190,9 @@ class BackupFolder:
             with suppress(FileNotFoundError):
                 if time.time() - path.stat().st_mtime > ABANDONED_S:
                     path.unlink()
+
+    def _shares_disk(self) -> bool:
+        return self.path.stat().st_dev == self._data_dir.stat().st_dev
 
     def _list_moved(self, backups: list[Stored]) -> list[Stored]:
         return [each for each, is_repeat in list(self._written.values()) if is_repeat and each not in backups]

@@ -18,6 +18,8 @@ from typing import Any
 import structlog
 
 from qkms.branches import Mark, Place
+from qkms.findings import Report
+from qkms.plurals import count_of
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
@@ -58,6 +60,8 @@ TIDY_S = 10.0
 CLONE_WAIT_S = 600.0
 """A node that has started may be a clone, and an idle production shows itself only after it has seen the clone's
 files. So the files from before a start stay for this long after the node's first backup."""
+FEW_BACKUPS = 4
+"""The status warns once the folder has room for only this many more full backups."""
 _FLUSH_POLL_S = 0.02
 
 
@@ -106,11 +110,20 @@ class BackupSchedule:
         self._rival = self._outlived = 0
         """The id of a later history in the folder, and of the last one after which this node made a backup."""
         self._failure = self._undeleted = self._unjoined = ""
+        self._fitting: int | None = None
 
     @property
     def failure(self) -> str:
         """Why backups, segments, their retention or the copy of the audit log fail; empty if they work."""
         return self._failure or self._undeleted or self.continuous.failure or self._audit.failure or self._unjoined
+
+    def list_notices(self) -> list[Report]:
+        """Warns before the folder is full. Once backups fail, `failure` says so instead."""
+        if self._fitting is None or self._fitting > FEW_BACKUPS or self.failure:
+            return []
+        room = f"room for only {count_of(self._fitting, 'more full backup')}"
+        room = room if self._fitting else "no room for another full backup"
+        return [Report("backup-space", f"the backup folder {self._section.dir} has {room}")]
 
     def list_loops(self) -> dict[str, Callable[[], Coroutine[Any, Any, None]]]:
         """Returns the loops to run until the node stops, by name."""
@@ -145,7 +158,7 @@ class BackupSchedule:
                 history = state.history_id
             failure = ""
             try:
-                newest = await run_detached(self._segments.find_newest_history)
+                newest, self._fitting = await run_detached(self._inspect_folder)
                 if own and newest > max(history, self._rival):
                     log.warning("backup.folder_shared", history=newest, folder=str(self._section.dir))
                     self._rival = newest
@@ -162,6 +175,10 @@ class BackupSchedule:
             if failure and failure != self._unjoined:
                 log.error("backup.failed", reason=failure)
             self._unjoined = failure
+
+    def _inspect_folder(self) -> tuple[int, int | None]:
+        """Returns the newest history in the folder, and how many more backups fit. Blocks."""
+        return self._segments.find_newest_history(), self._folder.count_fitting()
 
     async def _run(self) -> None:
         while True:

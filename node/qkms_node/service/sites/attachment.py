@@ -7,7 +7,7 @@ from typing import get_args
 import structlog
 from msgspec.structs import replace
 
-from qkms.findings import Report, report_all
+from qkms.findings import Report, name_link, report_all
 from qkms.fs.redaction import redact
 from qkms_node.config.node import Config
 from qkms_node.config.qkd import KmeSection, RootSection
@@ -18,7 +18,6 @@ from qkms_node.ledger.state import State
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
-from qkms_node.service.qkd.link_findings import name_link
 from qkms_node.service.qkd.link_policy import LinkTerms, identify_kme, list_kme_ids
 from qkms_node.service.qkd.links import Links
 

@@ -13,22 +13,23 @@ METHOD = "ClusterService/ListEndpoints"
 @pytest.mark.parametrize(
     ("abandoned", "ended", "now_s", "warns"),
     [
-        ((20, 20, 20), 200, 35, True),
-        ((20, 20, 20, 1), 200, 35, True),
-        ((20, 20, 20), 200, 25, False),
-        ((20, 20, 20), 200, 40, False),
-        ((20, 20, 20), 201, 35, False),
-        ((0, 1_000, 0), 0, 35, False),
-        ((9, 9, 9), 9, 35, False),
+        ((20, 20, 20), 200, 15, True),
+        ((20, 20, 20, 1), 200, 19, True),
+        ((20, 0, 20, 0, 20), 200, 25, True),
+        ((20, 20, 20), 200, 14, False),
+        ((20, 20, 20), 200, 35, False),
+        ((20, 20, 20), 201, 15, False),
+        ((0, 1_000, 1_000, 0), 0, 20, False),
+        ((4, 4, 4), 4, 15, False),
     ],
-    ids=["lasting", "continuing", "too early", "over", "a small share", "one burst", "few"],
+    ids=["lasting", "continuing", "in waves", "too early", "over", "a small share", "one burst", "few"],
 )
 def test_only_a_lasting_and_large_share_of_expired_calls_is_reported(abandoned, ended, now_s, warns):
     calls = ExpiringCalls()
     for period, count in enumerate(abandoned):
-        calls.count_ended(ended, 10 * period)
+        calls.count_ended(ended, 5 * period)
         for _ in range(count):
-            calls.count_abandoned(METHOD, 10 * period)
+            calls.count_abandoned(METHOD, 5 * period)
     assert bool(calls.list_findings(now_s)) == warns
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from basics.eventually import eventually
 from one_node.backup_site import BackupSite, until
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of, number_of
 from qkms.branches import MAX_STARTS
@@ -190,6 +191,30 @@ async def test_a_failure_is_reported_deletes_nothing_and_ends(site, monkeypatch,
         await site.wait_for_failure("")
         assert len(site.list()) == 1
         assert not before & set(site.folder.glob("[!.]*"))
+
+
+async def test_the_status_warns_while_four_more_backups_fit(site, monkeypatch):
+    monkeypatch.setattr(schedule, "TIDY_S", 0.02)
+    async with site.run() as kms:
+        size = (await site.start()).stat().st_size
+        usage = shutil.disk_usage
+
+        async def wait_for(fitting, *texts):
+            free = folder.JOURNAL_RESERVE_BYTES + int(fitting * size)
+            monkeypatch.setattr(
+                shutil, "disk_usage", lambda at: usage(at)._replace(free=free) if at == site.folder else usage(at)
+            )
+
+            async def is_shown():
+                found = tuple(
+                    each.message for each in (await kms.status()).findings if each.code == "backup-space"
+                )
+                return found == texts
+
+            await eventually(is_shown)
+
+        await wait_for(4.5, f"the backup folder {site.folder} has room for only 4 more full backups")
+        await wait_for(5.5)
 
 
 async def test_a_missing_folder_is_not_created(site):

@@ -195,6 +195,15 @@ def test_consumption_trend_and_exhaustion_are_measured() -> None:
     assert (LOAD, WARNING) in [(step.kind, step.severity) for step in link.monitor.steps]
 
 
+def test_a_link_that_is_down_is_not_also_overloaded() -> None:
+    link = with_baseline()
+    steps = []
+    for stored in range(890, 600, -10):
+        link.monitor.view("peer").use(link.now_s + 1.0, 256 * 10, drawn=True)
+        steps += link.see(None, up=False, stored=stored, skr=0.0)
+    assert steps == [(DOWN, MAJOR)]
+
+
 def test_a_full_store_yields_no_key_rate() -> None:
     link = with_baseline()
     link.see(stored=1_000)
