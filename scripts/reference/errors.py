@@ -1,6 +1,5 @@
 """errors.md: the error codes of nodes and of the SDK, their categories, and the exit codes of `qkms`."""
 
-import re
 from collections.abc import Iterator
 
 from scripts.reference.markdown import code, inline, table
@@ -44,8 +43,9 @@ def render() -> Iterator[str]:
     ]
     yield table(("Category", "HTTP status", "Meaning"), rows)
     yield "## Exit codes"
-    exits = re.findall(r"^ +(\d+) +(.+)", EXIT_CODES, re.MULTILINE)
-    yield table(("Exit code of `qkms`", "Meaning"), [(number, inline(text)) for number, text in exits])
+    yield table(
+        ("Exit code of `qkms`", "Meaning"), [(str(number), inline(text)) for number, text in EXIT_CODES.items()]
+    )
 
 
 def _describe(reason: str) -> tuple[str, ...]:

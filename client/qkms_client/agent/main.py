@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from qkms.cli.log_queue import queue_output
-from qkms.cli.parameters import DiskPath, Duration
+from qkms.cli.parameters import DiskPath, Duration, Name
 from qkms.cli.program import Program
 from qkms.cli.signals import set_on_signals
 from qkms_client.agent.agent import Agent
@@ -54,7 +54,7 @@ COMMON = (
         help="Interval between new keys; the same at both ends. Their clocks may differ by a tenth of it.",
     ),
     click.option(
-        "--required-grade", type=click.Choice(sorted(GRADES)), help="Refuse keys that do not satisfy this grade."
+        "--required-grade", type=Name(sorted(GRADES)), help="Refuse keys that do not satisfy this grade."
     ),
     click.option(
         "--attempt",
@@ -113,8 +113,10 @@ def main() -> None:
 
     \b
     Examples, one for each end:
-      qkms-agent wireguard --tunnel a-b --peer-agent spiffe://qkms.dev/service/b wg0 PUBLIC_KEY_OF_B
-      qkms-agent wireguard --tunnel a-b --peer-agent spiffe://qkms.dev/service/a wg0 PUBLIC_KEY_OF_A
+      qkms-agent wireguard --tunnel a-b \\
+        --peer-agent spiffe://qkms.dev/service/b wg0 PUBLIC_KEY_OF_B
+      qkms-agent wireguard --tunnel a-b \\
+        --peer-agent spiffe://qkms.dev/service/a wg0 PUBLIC_KEY_OF_A
     """
 
 
@@ -123,7 +125,7 @@ def main() -> None:
 @click.argument("command", nargs=-1)
 @click.option(
     "--encoding",
-    type=click.Choice(sorted(ENCODINGS)),
+    type=Name(sorted(ENCODINGS)),
     default="base64",
     show_default=True,
     help="Encoding of the key in the file.",
@@ -138,7 +140,8 @@ def file(path: Path, command: tuple[str, ...], encoding: str, **given: Any) -> N
 
     \b
     Example:
-      qkms-agent file --tunnel a-b --peer-agent spiffe://qkms.dev/service/b /run/a-b.key -- systemctl reload macsec
+      qkms-agent file --tunnel a-b --peer-agent spiffe://qkms.dev/service/b \\
+        /run/a-b.key -- systemctl reload macsec
     """
     _run(FileTarget(path, encoding, command), **given)
 

@@ -40,21 +40,20 @@ RETRY_FIELDS = ("expected_primary_version", "expected_epoch")
 """Request fields that the command filled from an earlier read; a retry must send the same values."""
 _FAILED = (e.InternalError, e.AnswerNotUnderstood)
 
-EXIT_CODES = """\
-\b
-Exit codes:
-  0  success
-  1  internal error: in a node, with an incident number for its operator, or in this program
-  2  invalid usage, profile or input; nothing was sent
-  3  refused; nothing changed, and the same command will be refused again
-  4  temporarily unavailable; nothing changed, run the command again later
-  5  outcome unknown; run the command again with the --request-id shown
-  6  a ciphertext, signature, MAC, session peer or audit chain failed verification; do not use it
-  7  some items of a --batch failed, their output lines say why; the others succeeded
-  8  the result could not be written; nothing changed, fix the output and run the command again
-  9  the change took effect, but its result was not shown; run the command again with the --request-id shown
-  10  status --check: the cluster works, but there are warnings
-  130  interrupted; nothing changed"""
+EXIT_CODES = {
+    0: "success",
+    1: "internal error: in a node, with an incident number for its operator, or in this program",
+    2: "invalid usage, profile or input; nothing was sent",
+    3: "refused; nothing changed, and the same command will be refused again",
+    4: "temporarily unavailable; nothing changed, run the command again later",
+    5: "outcome unknown; run the command again with the --request-id shown",
+    6: "a ciphertext, signature, MAC, session peer or audit chain failed verification; do not use it",
+    7: "some items of a --batch failed, their output lines say why; the others succeeded",
+    8: "the result could not be written; nothing changed, fix the output and run the command again",
+    9: "the change took effect, but its result was not shown; run the command again with the --request-id shown",
+    10: "status --check: the cluster works, but there are warnings",
+    130: "interrupted; nothing changed",
+}
 
 
 def exit_code(error: e.QkmsError) -> int:

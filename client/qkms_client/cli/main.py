@@ -14,9 +14,7 @@ _VALUES = """\
 A DURATION is like 90s, 1h30m, 7d, 1y or P30D; a bare number means seconds. The file - is stdin or stdout.
 
 An empty value is refused where it could select more, except in the filters of a listing. So are two values for
-an option that names one thing to act on. Of a repeated setting, such as --timeout, the last value counts.
-
-"""
+an option that names one thing to act on. Of a repeated setting, such as --timeout, the last value counts."""
 
 
 class Qkms(Program):
@@ -36,10 +34,14 @@ class Qkms(Program):
             with formatter.section(task.title):
                 formatter.write_dl([(name.ljust(width), each.summary) for name, each in task.commands.items()])
 
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Adds the exit codes."""
+        super().format_epilog(ctx, formatter)
+        with formatter.section("Exit codes"):
+            formatter.write_dl([(str(code), meaning) for code, meaning in EXIT_CODES.items()])
 
-@click.group(
-    "qkms", cls=Qkms, epilog=_VALUES + EXIT_CODES, context_settings={"help_option_names": ["-h", "--help"]}
-)
+
+@click.group("qkms", cls=Qkms, epilog=_VALUES, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="qkms")
 @options.global_options
 def main() -> None:

@@ -11,7 +11,7 @@ import click
 from click.core import ParameterSource
 
 from qkms.cli.loading import load_module
-from qkms.cli.parameters import DiskPath, Duration
+from qkms.cli.parameters import DiskPath, Duration, Name, respell
 from qkms.durations import parse_duration
 from qkms_client.cli.effects import effects
 from qkms_client.cli.output import warn
@@ -75,7 +75,7 @@ class ConsistencyType(click.ParamType):  # type: ignore[type-arg]  # not generic
         problem = "must be linearizable, stale-ok, at-least:REVISION or bounded:DURATION"
         level, _, number = str(value).partition(":")
         try:
-            match level:
+            match respell(level, ("linearizable", "stale-ok", "at-least", "bounded")):
                 case "linearizable" if not number:
                     return linearizable()
                 case "stale-ok" if not number:
@@ -204,7 +204,7 @@ def required_grade(command: Command) -> Command:
     """Adds --required-grade."""
     return click.option(
         "--required-grade",
-        type=click.Choice(list(GRADES)),
+        type=Name(list(GRADES)),
         help="Refuse unless the cluster's root satisfies this grade.",
     )(command)
 

@@ -13,6 +13,7 @@ import grpc
 from grpc_health.v1 import health, health_pb2
 
 from qkms.addresses import split_address
+from qkms.cli.parameters import Name
 from qkms.tls.node_identity import DIRECT
 from qkms_node.cli.options import NodeCommand, config_option, load_started_config
 from qkms_node.config.node import Config
@@ -29,7 +30,7 @@ class Unhealthy(Exception):
 
 @click.command("health", cls=NodeCommand)
 @config_option
-@click.argument("aspect", type=click.Choice(list(ASPECTS)), default=LIVE)
+@click.argument("aspect", type=Name(list(ASPECTS)), default=LIVE)
 def command(config_file: Path | None, aspect: str) -> None:
     """Ask the node running here whether it is healthy; exit status 1 if not.
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from qkms.cli.parameters import STREAM
+from qkms.cli.parameters import STREAM, Name
 from qkms.fs import lookup
 from qkms.fs.bounded import MAX_INPUT_BYTES
 from qkms_node.cli.init_steps import INSTALL_NODE
@@ -54,12 +54,12 @@ _FROM_RECORD = "Default: the address in the member record; for a pod of the Helm
 )
 @click.option(
     "--seal",
-    type=click.Choice(["keyfile", "passphrase", "pkcs11", "peers"]),
+    type=Name(["keyfile", "passphrase", "pkcs11", "peers"]),
     help="How the node seals its root store. Default: inherited.",
 )
 @click.option(
     "--without",
-    type=click.Choice(list(DUTIES)),
+    type=Name(list(DUTIES)),
     multiple=True,
     metavar="DUTY",
     help=f"Do not inherit this: {', '.join(DUTIES)}. Repeatable.",

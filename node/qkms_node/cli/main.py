@@ -72,7 +72,8 @@ def main(config_file: Path | None) -> None:
 
     \b
     Examples:
-      qkms-node init --cluster example --node node-1=10.0.0.1 --node node-2=10.0.0.2 --node node-3=10.0.0.3
+      qkms-node init --cluster example --node node-1=10.0.0.1 \\
+        --node node-2=10.0.0.2 --node node-3=10.0.0.3
       qkms-node check --config node-1.toml
       qkms-node health --config node-1.toml
       qkms-node inspect-journal --config node-1.toml

@@ -1,9 +1,10 @@
-"""Durations, paths and abbreviated options on the command line. The file name "-" means stdin or stdout.
+"""Durations, names, paths and abbreviated options on the command line. The file name "-" means stdin or stdout.
 
 A name that may be "-" stays a string, because `Path` turns "./-" into "-".
 """
 
 import sys
+from collections.abc import Iterable
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -44,6 +45,24 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic before
 
     def _describe(self, amount: float) -> str:
         return describe_duration(amount * UNIT_SECONDS[self.unit])
+
+
+class Name(click.Choice):  # type: ignore[type-arg]  # its values are strings or members of an enumeration
+    """One of several names, in any case and with any punctuation: ML-DSA-65 is also ml_dsa_65."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Returns the choice as it was declared. Raises click.BadParameter."""
+        names = [self.normalize_choice(each, ctx) for each in self.choices]
+        return super().convert(respell(self.normalize_choice(value, ctx), names), param, ctx)
+
+
+def respell(text: str, names: Iterable[str]) -> str:
+    """Returns the name that differs from the text only in case and punctuation, or else the text."""
+    return next((name for name in names if _keep_letters(name) == _keep_letters(text)), text)
+
+
+def _keep_letters(text: str) -> str:
+    return "".join(filter(str.isalnum, text.casefold()))
 
 
 class DiskPath(click.Path):

@@ -10,12 +10,13 @@ import click
 from qkms.cli import exits
 from qkms.cli.escaping import escape_streams
 from qkms.cli.exits import INTERRUPTED
+from qkms.cli.listing import ListingGroup
 from qkms.cli.lost_values import check_values
 from qkms.cli.parameters import expand_prefixes
 from qkms.cli.verbs import VerbGroup
 
 
-class Program(click.Group):
+class Program(ListingGroup):
     """The top-level command group of a program. `styled`: its output has colours, so it is not escaped."""
 
     def __init__(self, *args: Any, styled: bool = False, **extra: Any) -> None:

@@ -2,6 +2,8 @@
 
 import click
 
+from qkms.cli.listing import ListingGroup
+
 _MEANINGS = {
     "show": ("get", "list", "members", "query"),
     "get": ("show", "list", "members", "query"),
@@ -11,7 +13,7 @@ _MEANINGS = {
 """The commands that each verb may stand for, the closest first. All of them only read, so a guess does no harm."""
 
 
-class VerbGroup(click.Group):
+class VerbGroup(ListingGroup):
     """A group of commands in which `show`, `get` and `list` lead to the closest command that exists."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from qkms.cli.exits import FAILED
-from qkms.cli.parameters import DiskPath, Duration
+from qkms.cli.parameters import DiskPath, Duration, Name
 from qkms.cli.program import ServerCommand
 from qkms_qkd.cli import fail
 from qkms_qkd.conformance.etsi014_table import ETSI014_CASES
@@ -41,7 +41,7 @@ def _identity_option(name: str, kme: str) -> _Decorator:
 
 @click.command("conformance", cls=ServerCommand, short_help="Test whether a KME conforms to its protocol.")
 @click.argument("url")
-@click.option("--protocol", required=True, type=click.Choice(sorted(TABLES)), help="Protocol to test.")
+@click.option("--protocol", required=True, type=Name(sorted(TABLES)), help="Protocol to test.")
 @_pem_option("--ca", "the CA of the KMEs", required=True)
 @click.option("--local", required=True, metavar="ID", help="SAE ID (SKIP: system ID) of --certificate.")
 @click.option("--peer", required=True, metavar="ID", help="SAE ID (SKIP: system ID) at the other end.")

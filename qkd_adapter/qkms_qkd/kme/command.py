@@ -38,12 +38,14 @@ A configuration file; its paths are relative to the file:
 
   [kme]
   id = "kme-1"
-  listen = "127.0.0.1:9301"        # for SAEs: ETSI GS QKD 014, and the admin API
+  listen = "127.0.0.1:9301"        # for SAEs: ETSI GS QKD 014, and the admin
+                                   # API
   link_listen = "127.0.0.1:9401"   # for other KMEs
   data_dir = "var/kme-1"           # key store; survives a restart
   sae_identity = "cn"              # or san_uri, san_dns, serial
   admins = ["spiffe://qkms.dev/operator/admin"]
-  trust_domain = "qkms.dev"        # of the other KMEs' certificates; this is the default
+  trust_domain = "qkms.dev"        # of the other KMEs' certificates; this is
+                                   # the default
 
   [tls]                            # PEM files
   ca = "ca.pem"
@@ -56,11 +58,14 @@ A configuration file; its paths are relative to the file:
   max_size_bits = 1024
   max_stored = 1000                # per link
   max_per_request = 128
-  max_qber = 0.11                  # blocks with more errors are discarded; 11% at most
-  max_uncollected_s = 86400        # a drawn key not collected by then is deleted
+  max_qber = 0.11                  # blocks with more errors are discarded;
+                                   # 11% at most
+  max_uncollected_s = 86400        # a drawn key not collected by then is
+                                   # deleted
 
   [skip]                           # optional; without it there is no SKIP
-  listen = "127.0.0.1:9501"        # for SAEs: /capabilities, /key, /entropy at the root
+  listen = "127.0.0.1:9501"        # for SAEs: /capabilities, /key, /entropy
+                                   # at the root
 
   [[saes]]                         # every SAE of the network and its KME
   id = "node-1"
@@ -72,36 +77,46 @@ A configuration file; its paths are relative to the file:
   length_km = 25.0
   pulse_rate_hz = 1.0e8
   # block_s = 0.2                  # seconds per block of keys
-  # model = "pulses"               # simulate pulses and distil; needs long blocks: see docs/qkd/bb84.md
+  # model = "pulses"               # simulate pulses and distil; needs long
+                                   # blocks: see docs/qkd/bb84.md
   # peer_identity = "spiffe://qkms.dev/kme/kme-2"
 
-  # [[quotas]]                     # optional; without it, SAE pairs that compete for a link share its keys equally
+  # [[quotas]]                     # optional; without it, SAE pairs that
+                                   # compete for a link share its keys equally
   # saes = ["node-1", "node-2"]
   # keys_per_minute = 600          # from any one link
 
-  # [network]                      # optional; without it, keys come only from this KME's own links
-  # links = [["kme-2", "kme-3"], ["kme-3", "kme-4"]]   # between the other sites
-  # disjoint_routes = 1            # routes without a common relay that each relayed key takes
+  # [network]                      # optional; without it, keys come only from
+                                   # this KME's own links
+  # links = [["kme-2", "kme-3"], ["kme-3", "kme-4"]]
+                                   # between the other sites
+  # disjoint_routes = 1            # routes without a common relay that each
+                                   # relayed key takes
   # max_relays = 4                 # per route
-  # max_additional = 8             # slave SAEs besides the first (additional_slave_SAE_IDs)
+  # max_additional = 8             # slave SAEs besides the first
+                                   # (additional_slave_SAE_IDs)
 
 To inject faults, use an administrator's certificate (omitted fields are off):
 
   curl --cacert ca.pem --cert admin.pem --key admin.key -X PUT \\
     -d '{"cut": true}' https://127.0.0.1:9301/admin/v1/links/kme-2/faults
-  fields: cut (true/false), intercept_resend (0 to 1), extra_misalignment (0 to 0.467)
+  fields: cut (true/false), intercept_resend (0 to 1), extra_misalignment (0
+    to 0.467)
 
   curl --cacert ca.pem --cert admin.pem --key admin.key -X PUT \\
     -d '{"slow_s": 5}' https://127.0.0.1:9301/admin/v1/faults
-  fields, for the whole KME: slow_s (0 to 60, seconds of delay for each response to SAEs), wrong_key
-    (true/false: slaves collect other keys than the masters drew), redeliver (true/false: old keys
-    are delivered again as new ones), exhausted (true/false: nothing can be drawn), clock_s (seconds
+  fields, for the whole KME: slow_s (0 to 60, seconds of delay for each
+    response to SAEs), wrong_key (true/false: slaves collect other keys than
+    the masters drew), redeliver (true/false: old keys are delivered again as
+    new ones), exhausted (true/false: nothing can be drawn), clock_s (seconds
     by which its clock is wrong)
 
-Faults survive a restart. GET /admin/v1/links and /admin/v1/faults show the active ones.
+Faults survive a restart. GET /admin/v1/links and /admin/v1/faults show the
+active ones.
 
-The log goes to stderr, one JSON object per line; event "kme.ready" means that all listeners accept connections.
-SIGTERM or Ctrl-C stops the KME. It reloads its certificates when the files change, and on SIGHUP."""
+The log goes to stderr, one JSON object per line; event "kme.ready" means that
+all listeners accept connections. SIGTERM or Ctrl-C stops the KME. It reloads
+its certificates when the files change, and on SIGHUP."""
 
 
 @click.command("serve", cls=ServerCommand, short_help="Run a KME.", help=DESCRIPTION, epilog=verbatim(_EXAMPLE))

@@ -25,16 +25,21 @@ A plan:
 
   [[sites]]
   id = "berlin"
-  at = [0, 0]                    # km east and north, for the drawing; optional
+  at = [0, 0]                    # km east and north, for the drawing;
+                                 # optional
 
   [[links]]
   sites = ["berlin", "leipzig"]
   km = 150.0
-  db = 31.5                      # measured loss of the whole link; default: 0.2 dB per km
-  margin_db = 3.0                # reserve for ageing and splices; this is the default
-  device = "bb84"                # or "mdi", "twin-field", "repeater", or a section [devices.NAME]
+  db = 31.5                      # measured loss of the whole link; default:
+                                 # 0.2 dB per km
+  margin_db = 3.0                # reserve for ageing and splices; this is the
+                                 # default
+  device = "bb84"                # or "mdi", "twin-field", "repeater", or a
+                                 # section [devices.NAME]
 
-  [devices.product]              # a vendor's figures, for links with device = "product"
+  [devices.product]              # a vendor's figures, for links with device =
+                                 # "product"
   kind = "data-sheet"
   rates = [{ db = 10, bps = 200000 }, { db = 20, bps = 15000 }]
   max_db = 24
@@ -42,7 +47,8 @@ A plan:
   [cluster]                      # the nodes of qkms
   sites = ["berlin", "leipzig", "munich"]
 
-  [[consumers]]                  # encryptors and others that draw keys from KMEs
+  [[consumers]]                  # encryptors and others that draw keys from
+                                 # KMEs
   name = "line encryptors"
   sites = ["berlin", "munich"]
   keys_per_minute = 1.0

@@ -2,6 +2,7 @@
 
 import click
 
+from qkms.cli.parameters import Name
 from qkms.cli.program import ServerCommand
 from qkms_qkd.cli import verbatim
 from qkms_qkd.topology.examples import NAMES, read_example
@@ -24,7 +25,7 @@ Examples:
     help=_DESCRIPTION,
     epilog=verbatim(_EXAMPLE),
 )
-@click.argument("name", type=click.Choice(NAMES))
+@click.argument("name", type=Name(NAMES))
 def example_command(name: str) -> None:
     """Prints the file."""
     print(read_example(name).decode(), end="")

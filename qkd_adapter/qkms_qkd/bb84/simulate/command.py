@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from qkms.cli.escaping import bypass_escaping
-from qkms.cli.parameters import STREAM
+from qkms.cli.parameters import STREAM, Name
 from qkms.cli.program import ServerCommand
 from qkms_qkd.cli import fail
 
@@ -50,7 +50,7 @@ class _PulseCount(click.ParamType[int]):
 @click.option("--km", default=50.0, metavar="KM", help="Length of the fibre.")
 @click.option("--pulses", type=_PulseCount(), default="1e8", metavar="N", help="Pulses to send.")
 @click.option("--eve", default=0.0, metavar="P", help="Fraction of pulses under attack.")
-@click.option("--attack", "attack_name", type=click.Choice(ATTACKS), default=ATTACKS[0], help="Kind of attack.")
+@click.option("--attack", "attack_name", type=Name(ATTACKS), default=ATTACKS[0], help="Kind of attack.")
 @click.option("--seed", type=int, help="Makes the run repeatable. By default random, and shown in the report.")
 @click.option("--signal-share", default=0.4, metavar="P", help="Fraction of signal pulses.")
 @click.option("--decoy-share", default=0.4, metavar="P", help="Fraction of decoy pulses.")

@@ -24,18 +24,22 @@ allows, and for every two sites the disjoint routes that a key between them can 
 FILE may also be a topology file (qkms-kme example); the map then shows its KMEs and links."""
 
 _EXAMPLE = """\
-A network file (serve it with: qkms-kme serve --network FILE). Paths are relative to the file:
+A network file (serve it with: qkms-kme serve --network FILE). Paths are
+relative to the file:
 
-  data_dir = "var/{site}"          # {site} stands for the site's id, also in [tls]
+  data_dir = "var/{site}"          # {site} stands for the site's id, also in
+                                   # [tls]
   admins = ["spiffe://qkms.dev/operator/admin"]
-  # trust_domain = "qkms.dev"      # of the KMEs; default: that of each KME's own certificate
+  # trust_domain = "qkms.dev"      # of the KMEs; default: that of each KME's
+                                   # own certificate
 
   [tls]
   ca = "pki/ca.pem"
   certificate = "pki/kme/{site}.pem"
   private_key = "pki/kme/{site}.key"
 
-  [relaying]                       # optional; without it, keys use single links only
+  [relaying]                       # optional; without it, keys use single
+                                   # links only
   disjoint_routes = 1
 
   [[sites]]
@@ -50,9 +54,11 @@ A network file (serve it with: qkms-kme serve --network FILE). Paths are relativ
   length_km = 25.0
   pulse_rate_hz = 1.0e8
 
-  # plan = "plan.toml"             # or with the links of a plan (qkms-kme plan --help), at their rates
+  # plan = "plan.toml"             # or with the links of a plan (qkms-kme
+                                   # plan --help), at their rates
 
-[keys] and [[quotas]] are as in a KME's own file (qkms-kme serve --help) and apply to every site."""
+[keys] and [[quotas]] are as in a KME's own file (qkms-kme serve --help) and
+apply to every site."""
 
 
 class _Link(msgspec.Struct, frozen=True):

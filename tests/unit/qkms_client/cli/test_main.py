@@ -309,7 +309,8 @@ def test_the_list_of_commands_says_what_each_says_of_itself() -> None:
 
 def test_the_help_lists_each_command_once_under_its_task() -> None:
     text = CliRunner().invoke(main, ["--help"], terminal_width=78).output
-    sections = dict(re.findall(r"^(\w.*):\n((?:  .*\n)+)", text.partition("Options:")[2], re.MULTILINE))
+    tasks = text.partition("Options:")[2].partition("Exit codes:")[0]
+    sections = dict(re.findall(r"^(\w.*):\n((?:  .*\n)+)", tasks, re.MULTILINE))
     listed = [(title, [line.split()[0] for line in lines.splitlines()]) for title, lines in sections.items()]
     assert listed == [(task.title, list(task.commands)) for task in TASKS]
     assert sorted(main.commands) == sorted([*(n for _, names in listed for n in names), "seal-file", "open-file"])

@@ -42,7 +42,8 @@ def issuer() -> None:
     \b
     Example:
       qkms issuer create ci --url https://ci.example.org --audience qkms \\
-          --claim 'repository=acme/*' --principal 'spiffe://qkms.dev/service/ci/{repository}'
+          --claim 'repository=acme/*' \\
+          --principal 'spiffe://qkms.dev/service/ci/{repository}'
     """
 
 
@@ -181,7 +182,8 @@ def update_issuer(settings: Settings, issuer_id: str, yes: bool, **given: Any) -
     \b
     Examples:
       qkms issuer update ci --add-claim environment=prod
-      qkms issuer update ci --remove-claim repository --add-claim repository=acme/shop
+      qkms issuer update ci --remove-claim repository \\
+        --add-claim repository=acme/shop
     """
     if given["claims"] and (given["add_claims"] or given["remove_claims"]):
         raise click.UsageError(

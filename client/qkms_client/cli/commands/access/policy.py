@@ -6,6 +6,7 @@ from uuid import UUID
 import click
 
 from qkms.access_patterns import ACTIONS, KEY_ACTIONS, PAIR_ACTIONS, PARTNER_ACTIONS
+from qkms.cli.parameters import Name
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.access_warnings import warn_about_context_keys, warn_about_policy
@@ -28,12 +29,15 @@ def policy() -> None:
 
     \b
     Examples:
-      qkms policy create billing --allow crypto.encrypt --allow crypto.decrypt --allow keys.get --key 'pay.*'
-      qkms policy create owners --allow keys.create --allow keys.get --allow keys.update \\
-        --deny keys.enable --key 'app.*' --own-keys
+      qkms policy create billing --allow crypto.encrypt --allow crypto.decrypt \\
+        --allow keys.get --key 'pay.*'
+      qkms policy create owners --allow keys.create --allow keys.get \\
+        --allow keys.update --deny keys.enable --key 'app.*' --own-keys
       qkms policy create strict --file strict.toml
-      qkms role create payments --policy billing --principal 'spiffe://qkms.dev/service/payments'
-      qkms policy explain spiffe://qkms.dev/service/payments crypto.encrypt pay.cards
+      qkms role create payments --policy billing \\
+        --principal 'spiffe://qkms.dev/service/payments'
+      qkms policy explain spiffe://qkms.dev/service/payments crypto.encrypt \\
+        pay.cards
     """
 
 
@@ -133,7 +137,7 @@ def list_actions(settings: Settings) -> None:
 )
 @click.option(
     "--grade",
-    type=click.Choice(list(GRADES)),
+    type=Name(list(GRADES)),
     help="Grade of the key version. Default: that of the primary version.",
 )
 @options.common

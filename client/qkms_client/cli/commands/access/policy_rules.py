@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from qkms.cli.parameters import describe_input
+from qkms.cli.parameters import Name, describe_input
 from qkms.fs.text import decode
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import GRADES, Command, FileName
@@ -62,7 +62,7 @@ def rule_options(command: Command) -> Command:
             "--grade",
             "grades",
             multiple=True,
-            type=click.Choice(list(GRADES)),
+            type=Name(list(GRADES)),
             help="With --allow: require one of these grades.",
         ),
         click.option(

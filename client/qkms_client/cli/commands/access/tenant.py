@@ -40,7 +40,8 @@ def grant() -> None:
 
     \b
     Example:
-      qkms grant create spiffe://qkms.dev/service/report --action crypto.decrypt --key payments --ttl 1h
+      qkms grant create spiffe://qkms.dev/service/report --action crypto.decrypt \\
+        --key payments --ttl 1h
     """
 
 

@@ -41,7 +41,8 @@ def session() -> None:
     \b
     One end opens a session and shows its id; the other end joins with that id:
       qkms session open spiffe://qkms.dev/service/ledger --key-out session.key
-      qkms session join 8f1d2b1e-... --initiator spiffe://qkms.dev/service/payments --key-out session.key
+      qkms session join 8f1d2b1e-... \\
+        --initiator spiffe://qkms.dev/service/payments --key-out session.key
     Both print the same fingerprint.
 
     Each end signs the session with the key of its certificate and verifies the other's signature.

@@ -63,7 +63,8 @@ def recover(
 
     \b
     Examples:
-      qkms backup recover /mnt/backups payments/versions/1 --at 2026-12-26T09:30:00Z --replace-destroyed
+      qkms backup recover /mnt/backups payments/versions/1 \\
+        --at 2026-12-26T09:30:00Z --replace-destroyed
       qkms backup recover other-side.backup payments letters --dry-run
     """
     if no_audit and audit:

@@ -100,8 +100,10 @@ def restore(
     \b
     Examples:
       qkms backup restore /mnt/backups --dry-run
-      qkms backup restore /mnt/backups --share-file share-1.txt --share-file share-2.txt
-      qkms backup restore /mnt/backups --audit-until 2026-12-26T09:30:00Z --skip-record 812
+      qkms backup restore /mnt/backups --share-file share-1.txt \\
+        --share-file share-2.txt
+      qkms backup restore /mnt/backups --audit-until 2026-12-26T09:30:00Z \\
+        --skip-record 812
     """
     if is_folder := file != STREAM and lookup.is_dir(Path(file)):
         file = str(choose_backup(Path(file), audit_until, branch))

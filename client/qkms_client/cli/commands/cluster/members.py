@@ -92,8 +92,10 @@ def cluster() -> None:
     \b
     Examples:
       qkms cluster members
-      qkms cluster add node-4 --raft-address 10.0.0.4:9101 --rpc-address 10.0.0.4:9201
-      qkms cluster add tie-1 --witness --raft-address 10.0.2.1:9101 --rpc-address 10.0.2.1:9201
+      qkms cluster add node-4 --raft-address 10.0.0.4:9101 \\
+        --rpc-address 10.0.0.4:9201
+      qkms cluster add tie-1 --witness --raft-address 10.0.2.1:9101 \\
+        --rpc-address 10.0.2.1:9201
       qkms cluster promote node-4
       qkms cluster remove node-1
     """

@@ -94,7 +94,8 @@ def replace(
     \b
     Examples:
       qkms cluster replace node-1 node-4 --host 10.0.0.4
-      qkms cluster replace node-1 node-4 --raft-address 10.0.0.1:9131 --rpc-address 10.0.0.1:9231
+      qkms cluster replace node-1 node-4 --raft-address 10.0.0.1:9131 \\
+        --rpc-address 10.0.0.1:9231
     """
     if ca_passphrase_file and not ca:
         raise click.UsageError("--ca-passphrase-file needs --ca")

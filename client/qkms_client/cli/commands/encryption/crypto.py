@@ -53,7 +53,8 @@ def encrypt(
     \b
     Examples:
       qkms encrypt payments --in card.txt --out card.enc
-      echo -n secret | qkms encrypt payments --base64 --context tenant=7 > secret.b64
+      echo -n secret | qkms encrypt payments --base64 \\
+        --context tenant=7 > secret.b64
       jq -c '{id, text: .card, context: {tenant: .tenant}}' rows.json |
         qkms encrypt payments --batch > encrypted.jsonl
     """

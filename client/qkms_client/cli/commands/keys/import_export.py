@@ -5,6 +5,7 @@ from uuid import UUID
 import click
 from click.core import ParameterSource
 
+from qkms.cli.parameters import Name
 from qkms.crypto.wrapping import Method
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.material import check_material, import_material, read_material
@@ -23,7 +24,7 @@ METHODS = {method.name.lower().replace("_", "-"): method for method in Method}
 
 _method = click.option(
     "--method",
-    type=click.Choice(list(METHODS)),
+    type=Name(list(METHODS)),
     default="mlkem768-aes-kwp",
     show_default=True,
     help="Wrapping method. RSA is not secure against quantum computers.",
@@ -52,12 +53,15 @@ def import_parameters(settings: Settings, key: str, method: str, public_out: str
     \b
     Example, with openssl and a private key in PEM:
       qkms keys create codesign --algorithm ECDSA_P256_SHA256 --no-version
-      name=$(qkms keys import-parameters codesign --method rsa-oaep-sha256-aes-kwp --public-out pub.der)
+      name=$(qkms keys import-parameters codesign \\
+        --method rsa-oaep-sha256-aes-kwp --public-out pub.der)
       openssl rand -out once 32
-      openssl pkcs8 -topk8 -nocrypt -in key.pem -outform DER | openssl enc -id-aes256-wrap-pad \\
-        -iv A65959A6 -K $(od -An -v -tx1 once | tr -d ' \\n') -out key.kwp
+      openssl pkcs8 -topk8 -nocrypt -in key.pem -outform DER |
+        openssl enc -id-aes256-wrap-pad -iv A65959A6 \\
+        -K $(od -An -v -tx1 once | tr -d ' \\n') -out key.kwp
       openssl pkeyutl -encrypt -pubin -keyform DER -inkey pub.der -in once \\
-        -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:sha256 -pkeyopt rsa_mgf1_md:sha256 |
+        -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:sha256 \\
+        -pkeyopt rsa_mgf1_md:sha256 |
         cat - key.kwp > wrapped
       qkms keys import codesign --parameters "$name" --in wrapped
     """
@@ -77,7 +81,7 @@ def import_parameters(settings: Settings, key: str, method: str, public_out: str
 @options.encoded
 @click.option(
     "--format",
-    type=click.Choice(Format, case_sensitive=False),
+    type=Name(Format, case_sensitive=False),
     help="Format of the input. Default: detect PEM, DER, JWK and PKCS #12; anything else is raw.",
 )
 @click.option("--parameters", metavar="NAME", help="Import parameters that the input is already wrapped with.")
@@ -172,7 +176,7 @@ def import_(
 @click.option(
     "--for",
     "cloud",
-    type=(click.Choice([cloud.value for cloud in Cloud]), options.FileName()),
+    type=(Name([cloud.value for cloud in Cloud]), options.FileName()),
     metavar="CLOUD FILE",
     help="Wrap for the import into a cloud (aws, azure or gcp) with its public key in FILE.",
 )
@@ -207,8 +211,10 @@ def export(
 
     \b
     Examples:
-      qkms keys export tde --for azure kek.pem --kid https://example.vault.azure.net/keys/kek/1 --out tde.byok
-      qkms keys export tde --for aws WrappingPublicKey.bin --out EncryptedKeyMaterial.bin
+      qkms keys export tde --for azure kek.pem \\
+        --kid https://example.vault.azure.net/keys/kek/1 --out tde.byok
+      qkms keys export tde --for aws WrappingPublicKey.bin \\
+        --out EncryptedKeyMaterial.bin
     """
     if (public_key is None) is (cloud is None):
         raise click.UsageError("give either --public-key or --for")

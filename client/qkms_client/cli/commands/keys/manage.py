@@ -7,7 +7,7 @@ from uuid import UUID
 
 import click
 
-from qkms.cli.parameters import DiskPath, Duration
+from qkms.cli.parameters import DiskPath, Duration, Name, respell
 from qkms.cli.verbs import VerbGroup
 from qkms.fs import lookup
 from qkms.fs.bounded import read_file
@@ -53,10 +53,11 @@ def keys() -> None:
 @click.argument("key_id")
 @click.option(
     "--algorithm",
-    type=click.Choice([a.value for a in Algorithm], case_sensitive=False),
+    type=Name([a.value for a in Algorithm]),
+    metavar="NAME",
     default=Algorithm.AES_256_GCM.value,
     show_default=True,
-    help="Determines what the key can do. Cannot be changed later.",
+    help=f"Determines what the key can do. Cannot be changed later. One of {', '.join(Algorithm)}.",
 )
 @create_options
 @click.option(
@@ -81,7 +82,8 @@ def create(
       HMAC_*                        mac, verify-mac
       ED25519, ECDSA_*, RSA_*_PSS_* sign, verify, public-key
       ML_DSA_*                      the same, post-quantum
-      SLH_DSA_*                     the same, post-quantum and hash-based; experimental
+      SLH_DSA_*                     the same, post-quantum and hash-based;
+                                    experimental
       RSA_*_OAEP_*                  encrypt, decrypt, public-key
       RSA_2048, RSA_3072, RSA_4096  sign, verify, encrypt, decrypt, public-key
       SECRET_DATA                   only keys import and keys export
@@ -116,7 +118,7 @@ def get(settings: Settings, key: str, consistency: Consistency | None) -> None:
 @click.option("--algorithm", help="Only keys of this algorithm, such as AES_256_GCM.")
 @click.option("--prefix", default="", help="Only keys whose id begins with this text.")
 @click.option(
-    "--state", type=click.Choice(list(KEY_STATES)), help="Only keys in this state. Default: all but deleted ones."
+    "--state", type=Name(list(KEY_STATES)), help="Only keys in this state. Default: all but deleted ones."
 )
 @_wide
 @options.consistency
@@ -136,7 +138,7 @@ def list_(
         try:
             found = client.list_keys(
                 labels=wanted,
-                algorithm=algorithm,
+                algorithm=algorithm and respell(algorithm, Algorithm),
                 prefix=prefix,
                 state=KEY_STATES[state] if state else None,
                 consistency=consistency,
@@ -152,8 +154,9 @@ def list_(
     "--state",
     "states",
     multiple=True,
-    type=click.Choice(list(VERSION_STATES)),
-    help="Only versions in this state; may be repeated.",
+    type=Name(list(VERSION_STATES)),
+    metavar="STATE",
+    help=f"Only versions in this state; may be repeated. One of {', '.join(VERSION_STATES)}.",
 )
 @_wide
 @options.consistency

@@ -36,10 +36,13 @@ STILL_NEEDED = 3
 def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
     """Retire a version that is no longer needed, step by step.
 
+    First rotate the key, and rewrap everything that is under the old version. Then run this command twice, a day
+    apart. The first run disables the version, so that calls that need it fail and are reported. The second
+    schedules its destruction, unless a call needed it.
+
     \b
-    First rotate the key, and rewrap everything that is under the old version. Then:
-      qkms keys retire invoices 1    # disables the version; calls that need it fail and are reported
-      qkms keys retire invoices 1    # a day later: schedules its destruction, unless a call needed it
+    Example:
+      qkms keys retire invoices 1
 
     It schedules nothing unless every member has a complete log of its calls since the version was disabled.
 

@@ -5,6 +5,7 @@ from uuid import UUID
 
 import click
 
+from qkms.cli.parameters import Name
 from qkms.cli.verbs import VerbGroup
 from qkms_client import root_path
 from qkms_client.cli import options
@@ -145,7 +146,7 @@ def _use_row(use: EpochUse) -> tuple[object, ...]:
 
 
 @root.command()
-@click.argument("name", type=click.Choice(["require_qkd", "prefer_qkd", "pqc_only"]), required=False)
+@click.argument("name", type=Name(["require_qkd", "prefer_qkd", "pqc_only"]), required=False)
 @click.option("--from-nodes", is_flag=True, help="Follow the strictest root.policy in the voters' node.toml.")
 @yes_option
 @options.request_id

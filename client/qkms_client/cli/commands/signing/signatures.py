@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 import click
 
+from qkms.cli.parameters import Name
 from qkms_client.cli import options
 from qkms_client.cli.commands.signing.messages import Message, read_pieces, shorten
 from qkms_client.cli.data import read_data, refuse_binary_on_terminal, text, write_result
@@ -32,12 +33,12 @@ def signature_options(command: Command) -> Command:
         ),
         click.option(
             "--padding",
-            type=click.Choice(list(PADDINGS), case_sensitive=False),
+            type=Name(list(PADDINGS), case_sensitive=False),
             help="RSA_2048, RSA_3072, RSA_4096: pkcs1v15 as in RS256. Default: pss.",
         ),
         click.option(
             "--hash-algorithm",
-            type=click.Choice(list(HASHES), case_sensitive=False),
+            type=Name(list(HASHES), case_sensitive=False),
             help="ECDSA, RSA_2048, RSA_3072, RSA_4096: hash to use instead of the algorithm's own.",
         ),
         click.option("--p1363", is_flag=True, help="ECDSA: signature as r || s (as in JWS) instead of DER."),
