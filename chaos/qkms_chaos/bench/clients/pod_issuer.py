@@ -2,11 +2,13 @@
 
 import json
 import ssl
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
+from typing import Any
 from uuid import uuid4
 
 import jwt
@@ -45,6 +47,11 @@ class PodIssuer(HTTPServer):
                 yield
             finally:
                 self.shutdown()
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Prints no traceback for a lost connection, because an overloaded node gives its fetch up."""
+        if not isinstance(sys.exception(), OSError):
+            super().handle_error(request, client_address)
 
     def register(self, operator: Client) -> None:
         """Registers the issuer with the cluster.

@@ -189,6 +189,7 @@ class _Run:
         self._query = Query(time.monotonic())
         self._follow("all nodes are down", DOWN_S)
         self._nodes.restart()
+        self._fleet.count(self._query)  # Discards the lag that the nodes have caused by loading their code.
         self._await_recovery("restart")
 
     def _hang(self) -> None:
