@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from qkms.plurals import pluralise
+from qkms.sentences import Text, add_cause, list_clauses
 from qkms_client.types import EpochState, Grade, NodeStatus, RootEpoch, RootHop
 
 COLUMNS = ("from", "to", "under", "site", "link", "relays", "QBER")
@@ -26,8 +27,9 @@ def describe_attempt(status: NodeStatus) -> str:
     if attempt.state is EpochState.ACTIVE:
         return ""
     outcome = "waits for confirmations" if attempt.state is EpochState.STAGED else "failed"
-    reason = f": {attempt.reason}" if attempt.reason else ""
-    return f"no root epoch is active; the last attempt, epoch {attempt.epoch}, {outcome}{reason}"
+    last = f"the last attempt, epoch {attempt.epoch}, {outcome}"
+    last = add_cause(last, attempt.reason) if attempt.reason else last
+    return Text("no root epoch is active", *list_clauses(last), message=f"no root epoch is active; {last}")
 
 
 def describe_path(root: RootEpoch) -> str:

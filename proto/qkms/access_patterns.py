@@ -14,6 +14,7 @@ from functools import lru_cache
 from unicodedata import category
 
 from qkms.key_ids import DEFAULT_MOUNT, KEY_ID_RULE, is_basic, is_key_id, join_key_id
+from qkms.sentences import Text
 
 EXTERNAL = "external:"
 """Begins the principal of every client of a listener's own CA, and no other."""
@@ -175,23 +176,26 @@ def find_problems(
     for pattern in actions:
         matched = match_actions(pattern)
         if not matched & scope:
-            yield "actions", f"{pattern!r} matches nothing on the rule's keys; {_describe_scope(matched)}"
+            yield "actions", Text(f"{pattern!r} matches nothing on the rule's keys", _describe_scope(matched))
         elif context_keys and not matched & CONTEXT_ACTIONS:
-            yield "actions", f"{pattern!r} matches nothing with an encryption context; give it a rule of its own"
+            yield (
+                "actions",
+                Text(f"{pattern!r} matches nothing with an encryption context", "give it a rule of its own"),
+            )
         elif grades and matched <= KEYLESS_ACTIONS:
-            yield "actions", f"{pattern!r} matches nothing with a grade; give it a rule of its own"
+            yield "actions", Text(f"{pattern!r} matches nothing with a grade", "give it a rule of its own")
         elif own_keys and not matched & KEY_ACTIONS:
-            yield "actions", f"{pattern!r} matches nothing on own keys; give it a rule of its own"
+            yield "actions", Text(f"{pattern!r} matches nothing on own keys", "give it a rule of its own")
     usable = scope & frozenset[str]().union(*map(match_actions, actions))
     for pattern in keys:
         if usable and not usable & _find_scope(pattern):
-            yield "keys", f"{pattern!r} matches nothing with the rule's actions; {_describe_scope(usable)}"
+            yield "keys", Text(f"{pattern!r} matches nothing with the rule's actions", _describe_scope(usable))
 
 
 def _find_invalid(actions: Sequence[str], keys: Sequence[str]) -> Iterator[Problem]:
     for field, patterns, check in (("actions", actions, check_action), ("keys", keys, check_key)):
         if not patterns:
-            yield field, f"is empty; name the {field}, or write '*' for all"
+            yield field, Text("is empty", f"name the {field}, or write '*' for all")
         yield from ((field, problem) for problem in map(check, patterns) if problem)
 
 
@@ -281,4 +285,4 @@ def _suggest(parts: Sequence[str]) -> str:
 
 
 def _describe(pattern: str, noun: str, advice: str) -> str:
-    return f"{pattern[:120]!r} matches no {noun}; {advice}"
+    return Text(f"{pattern[:120]!r} matches no {noun}", advice)

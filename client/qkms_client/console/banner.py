@@ -31,7 +31,7 @@ def list_findings(view: View, verdict: Verdict | None) -> list[Finding]:
     for link, alarm in view.alarms:
         if link.node_id in older:
             code = name_link_alarm(alarm.kind.name, alarm.severity >= AlarmSeverity.MAJOR)
-            findings.append(build_finding(code, f"link {name_pair(to_pair(link))}: {alarm.cause}"))
+            findings.append(build_finding(code, f"on link {name_pair(to_pair(link))}, {alarm.cause}"))
     return sorted(findings, key=lambda finding: -finding.severity)
 
 

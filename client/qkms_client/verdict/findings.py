@@ -1,13 +1,12 @@
 """A finding of the verdict, and those that a node reports. `qkms.findings` has the catalogue. Pure."""
 
 import re
-from collections.abc import Collection
 from dataclasses import dataclass
 
 from qkms.findings import CATALOGUE, UNNAMED, Severity
+from qkms.sentences import capitalize, join_sentences, list_clauses
 from qkms_client.types import NodeFinding, NodeStatus
 from qkms_client.verdict.members import MAY_NOT_VOTE
-from qkms_client.verdict.wording import join_sentences, write_sentences
 
 CRITICAL = tuple(code for code, kind in CATALOGUE.items() if kind.severity is Severity.CRITICAL)
 """Names of findings that cannot be ignored."""
@@ -64,25 +63,25 @@ class Finding:
 def build_finding(code: str, message: str, advice: str = "", subjects: tuple[str, ...] = ()) -> Finding:
     """Takes the severity and the consequence from the catalogue, and the advice unless a better one is given."""
     kind = CATALOGUE[code]
-    message = write_sentences(message, kind.consequence, subjects)
+    statement, *details = list_clauses(message)
+    message = join_sentences((statement, kind.consequence, *map(capitalize, details)))
     return Finding(code, message, advice or kind.advice, subjects, kind.severity)
 
 
 def list_reported(status: NodeStatus) -> tuple[NodeFinding, ...]:
-    """The findings of a node of any release."""
-    return status.findings or tuple(
+    """The findings of a node of any release, with the failures of its audit log and backups."""
+    findings = status.findings or tuple(
         NodeFinding(name_warning(text), Severity.WARNING, text) for text in status.warnings
     )
+    texts = {
+        "audit-failing": status.audit and f"the audit log has a fault: {status.audit}",
+        "backup-failing": status.backup.failure if status.backup else "",
+    }
+    derived = (NodeFinding(code, CATALOGUE[code].severity, text) for code, text in texts.items() if text)
+    return *findings, *(status.failures or derived)
 
 
-def has_former_texts(status: NodeStatus) -> bool:
-    """Whether a node runs a release before 0.11.0. `write_sentences` would split its lists and advice wrongly."""
-    return re.match(r"0\.(\d|10)\.", status.version) is not None
-
-
-def adopt(
-    reported: NodeFinding, nodes: tuple[str, ...], members: Collection[str] = (), *, is_verbatim: bool = False
-) -> Finding:
+def adopt(reported: NodeFinding, nodes: tuple[str, ...]) -> Finding:
     """The finding for what these nodes report, also with a code of a later release.
 
     No node alone decides that the cluster is down, so none of these is critical.
@@ -90,10 +89,8 @@ def adopt(
     severity = Severity(min(max(reported.severity, Severity.HINT), Severity.ALARM))
     kind = CATALOGUE.get(reported.code)
     consequence = kind.consequence if kind else ""
-    if is_verbatim:
-        message = join_sentences((reported.message, consequence))
-    else:
-        message = write_sentences(reported.message, consequence, members)
+    statement = f"{reported.place}, {reported.statement}" if reported.place else reported.statement
+    message = join_sentences((statement, consequence, *reported.details))
     advice = kind.advice if kind else ""
     principal = reported.subject if is_per_principal(reported.code) else ""
     return Finding(reported.code, f"{', '.join(nodes)}: {message}", advice, nodes, severity, principal)

@@ -4,8 +4,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from qkms.findings import Report
+from qkms.findings import Part, Report
 from qkms.plurals import count_of
+from qkms.sentences import Text
 from qkms_node.pki.expiry import describe_end
 
 MAX_PRINCIPALS = 20
@@ -28,27 +29,29 @@ class Ending:
 def report_endings(code: str, endings: Iterable[Ending], now_s: float) -> list[Report]:
     """Returns a finding for each of the principals whose credentials end first, and one for all the others.
 
-    The client's verdict splits these texts to merge the nodes' findings, so keep their form.
+    Clients of 0.11.0 split the messages to merge the nodes' findings, so keep their form.
     """
     by_principal: dict[str, list[Ending]] = {}
     for each in sorted(endings):
         by_principal.setdefault(each.principal, []).append(each)
     groups = list(by_principal.values())
-    reports = [
-        Report(code, _describe(own, now_s), own[0].principal, expires_s=_find_paging_end(own))
-        for own in groups[:MAX_PRINCIPALS]
-    ]
+    reports = [_report(code, own, now_s) for own in groups[:MAX_PRINCIPALS]]
     if rest := groups[MAX_PRINCIPALS:]:
         end_s = _find_paging_end(each for own in rest for each in own)
         text = f"the credentials of {count_of(len(rest), 'more principal')} will also expire soon"
-        reports.append(Report(code, text, expires_s=end_s))
+        reports.append(Report(code, text, expires_s=end_s, unnamed=len(rest)))
     return reports
 
 
-def _describe(own: list[Ending], now_s: float) -> str:
+def _report(code: str, own: list[Ending], now_s: float) -> Report:
     now = datetime.fromtimestamp(now_s, UTC)
-    named = (describe_end(each.what, datetime.fromtimestamp(each.end_s, UTC), now) for each in own[:MAX_OF_ONE])
-    return "; ".join(named) + (f"; {len(own) - MAX_OF_ONE} more end later" if len(own) > MAX_OF_ONE else "")
+    parts = [
+        Part(each.what, describe_end(each.what, datetime.fromtimestamp(each.end_s, UTC), now), each.end_s)
+        for each in own[:MAX_OF_ONE]
+    ]
+    more = len(own) - len(parts)
+    text = Text(*(each.statement for each in parts), f"{more} more end later" if more else "")
+    return Report(code, text, own[0].principal, expires_s=_find_paging_end(own), parts=parts, unnamed=more)
 
 
 def _find_paging_end(endings: Iterable[Ending]) -> float | None:

@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
 
 from qkms.key_ids import OBJECT_PREFIX, join_object_id
+from qkms.sentences import Text, add_setting
 from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.access.policy import Call, Rule, Rules, holds, rule_mismatch
 from qkms_node.ledger.access.patterns import allows_key, any_matches
@@ -35,15 +36,19 @@ def check_capitals(state: State, where: str, pattern: str) -> str:
 
     if not finds(pattern.lower()) or finds(pattern):
         return ""
-    return f"{where}: {pattern!r} matches no key, because case matters; did you mean {pattern.lower()!r}?"
+    return add_setting(
+        where, Text(f"{pattern!r} matches no key, because case matters", f"did you mean {pattern.lower()!r}?")
+    )
 
 
 def describe_ownerless(count: int) -> str:
     """The warning about KMIP objects that rules with `own_keys` do not cover."""
-    return (
-        f"KMIP objects without a creator: {count}; no rule with --own-keys lets a client use them. "
+    effect = (
+        "no rule with --own-keys lets a client use them. "
         "Assign one with `qkms keys update KEY --creator PRINCIPAL`"
     )
+    message = f"KMIP objects without a creator: {count}; {effect}"
+    return Text(f"the number of KMIP objects without a creator is {count}", effect, message=message)
 
 
 def check_shared_objects(

@@ -9,6 +9,7 @@ from typing import Any
 
 from qkms.access_patterns import check_principal, find_problems
 from qkms.findings import Report, report_all
+from qkms.sentences import Text, add_setting
 from qkms_node.access import key_warnings, reserved
 from qkms_node.access.policy import Rule, Rules
 from qkms_node.access.rules import Compiler, ConfiguredRule, compile_role
@@ -33,9 +34,11 @@ def check_configured(rules: Sequence[ConfiguredRule], admins: Sequence[str]) -> 
     for number, rule in enumerate(rules):
         where = f"access.rules[{number}]"
         if not rule.principals:
-            yield f"{where}.principals: is empty; name the principals, or write '*' for all"
+            yield add_setting(f"{where}.principals", Text("is empty", "name the principals, or write '*' for all"))
         yield from _check_principals(f"{where}.principals", rule.principals)
-        yield from (f"{where}.{field}: {problem}" for field, problem in find_problems(rule.actions, rule.keys))
+        yield from (
+            add_setting(f"{where}.{field}", problem) for field, problem in find_problems(rule.actions, rule.keys)
+        )
 
 
 class RuleWarnings:
@@ -99,10 +102,8 @@ class RuleWarnings:
         every = [text for table in self._problems.values() for texts in table.values() for text in texts]
         listed = nsmallest(MAX_WARNINGS, every)
         if more := len(every) - len(listed):
-            listed.append(
-                f"{more} more patterns match nothing; "
-                "`qkms policy list`, `qkms role list` and `qkms tenant list` show all"
-            )
+            commands = "`qkms policy list`, `qkms role list` and `qkms tenant list`"
+            listed.append(Text(f"{more} more patterns match nothing", f"{commands} show all"))
         return listed
 
     def _check_changes(self) -> Iterator[None]:
@@ -211,7 +212,7 @@ def _check_record(record: Record) -> Iterator[str]:
             for number, rule in enumerate(record.rules):
                 conditions = rule.context_keys, rule.grades, bool(rule.own_keys)
                 for field, problem in find_problems(rule.actions, rule.keys, *conditions):
-                    yield f"policies/{record.policy_id}: rules[{number}].{field}: {problem}"
+                    yield add_setting(f"policies/{record.policy_id}: rules[{number}].{field}", problem)
         case RoleRecord():
             yield from _check_principals(f"roles/{record.role_id}: principals", record.principals)
         case TenantRecord():
@@ -219,4 +220,4 @@ def _check_record(record: Record) -> Iterator[str]:
 
 
 def _check_principals(where: str, patterns: Sequence[str]) -> Iterator[str]:
-    return (f"{where}: {problem}" for problem in map(check_principal, patterns) if problem)
+    return (add_setting(where, problem) for problem in map(check_principal, patterns) if problem)

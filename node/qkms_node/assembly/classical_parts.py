@@ -9,10 +9,11 @@ from typing import NamedTuple
 from cryptography import x509
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.findings import RECORDING_RISK, STILL_CLASSICAL, Report
+from qkms.findings import Part, Report, describe_classical_parts
 from qkms.fs.atomic import Stamp, stamp
 from qkms.fs.pem import read_pem
 from qkms.pki.algorithms import has_ml_dsa_key, requires_ml_dsa
+from qkms.sentences import Text
 from qkms.tls import HYBRID_GROUPS
 from qkms_node.config.listeners import list_own_listeners
 from qkms_node.config.node import Config
@@ -42,19 +43,23 @@ def check_classical_parts(
     cas = _inspect(config.tls.ca)
     if cas.allows_classical and cas.has_ml_dsa_only_ca:
         yield Report("cas-mixed", _describe_move(config))
-    parts = [*_list_certificates(config), *_describe_issuers(issuers)]
-    for kme, group in sorted(groups):
-        if group not in HYBRID_GROUPS:
-            parts.append(f"the key exchange with KME {kme} ({group}){RECORDING_RISK}")
-    if parts:
-        yield Report("still-classical", f"{STILL_CLASSICAL}: {'; '.join(dict.fromkeys(parts))}", STILL_CLASSICAL)
+    exchanges = [
+        f"the key exchange with KME {kme} ({group})" for kme, group in sorted(groups) if group not in HYBRID_GROUPS
+    ]
+    if names := dict.fromkeys([*_list_certificates(config), *_describe_issuers(issuers), *exchanges]):
+        # Clients of 0.11.0 parse this message.
+        listed = (name + ", so a recording later yields its QKD keys" * (name in exchanges) for name in names)
+        message = f"still classical: {'; '.join(listed)}"
+        risk = "a recording of the connection to such a KME would then reveal its QKD keys" if exchanges else ""
+        text = Text(describe_classical_parts(names), risk, message=message)
+        yield Report("still-classical", text, "still classical", parts=[Part(name) for name in names])
 
 
 def _describe_move(config: Config) -> str:
     text = "tls.ca has a classical CA beside the ML-DSA one, so a quantum computer could still forge identities"
     with suppress(OSError):
         if keeps_key(config.tls) and _inspect(config.tls.certificate).has_classical_key:
-            return f"{text}; the node's key is read-only, so you must replace it"
+            return Text(text, "the node's key is read-only, so you must replace it")
     return text
 
 

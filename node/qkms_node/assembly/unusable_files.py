@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from qkms.findings import Report
 from qkms.fs.atomic import stamp
 from qkms.fs.pem import read_pem
+from qkms.sentences import Text
 from qkms.tls import TlsFilesError
 from qkms.tls.psk import read_psks
 from qkms_node.config.certificate_files import list_certificate_files
@@ -31,12 +32,12 @@ def list_unusable_files(config: Config) -> Iterator[Report]:
             Credentials(xks.credentials_file)
         except QkmsError as error:
             if not isinstance(error.__cause__, FileNotFoundError):
-                yield Report(_CODE, f"{error.message}; its earlier credentials are still accepted")
+                yield Report(_CODE, Text(error.message, "its earlier credentials are still accepted"))
     if config.northbound is not None and config.northbound.psk_file is not None:
         try:
             read_psks(config.northbound.psk_file)
         except TlsFilesError as error:
-            yield Report(_CODE, f"{error}; its earlier keys are still accepted")
+            yield Report(_CODE, Text(str(error), "its earlier keys are still accepted"))
     files = list_certificate_files(config)
     leaves = {path for (use, _), path in files.items() if not use.endswith("ca")}  # a list of CAs may be empty
     for path in sorted(set(files.values())):

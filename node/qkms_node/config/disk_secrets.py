@@ -9,6 +9,7 @@ from qkms.fs import lookup
 from qkms.fs.disks import Disks
 from qkms.fs.permissions import describe_exposure
 from qkms.pki.intermediates import CaFiles
+from qkms.sentences import add_prefix
 from qkms_node.config.node import Config
 
 CREDENTIALS = Path("/run/credentials")
@@ -47,7 +48,8 @@ def check_secret_files(config: Config, *, is_new: bool = False) -> Iterator[Repo
         yield Report("disk-opens-keys", text)
     with suppress(OSError):
         if problem := describe_exposure(config.tls.private_key):
-            yield Report("secret-readable", f"the TLS key {config.tls.private_key} is exposed, because {problem}")
+            text = add_prefix(f"the TLS key {config.tls.private_key} is exposed, because ", problem)
+            yield Report("secret-readable", text)
 
 
 def _find_origin(path: Path) -> Path:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from qkms.sentences import Text, add_setting
 from qkms_node.config.node import Config
 from qkms_node.ledger.access.patterns import patterns_overlap
 
@@ -23,10 +24,13 @@ def find_idle_patterns(config: Config) -> Iterator[tuple[str, str]]:
     for site, patterns in sorted(section.sites.items()):
         for pattern in patterns:
             if listeners and not has_other_names and not patterns_overlap(pattern, _ISSUED):
-                problem = f"matches no certificate of qkms cert issue; did you mean sae:{pattern}?"
+                problem, step = "matches no certificate of qkms cert issue", f"did you mean sae:{pattern}?"
             elif not any(patterns_overlap(pattern, served) for served in section.saes):
-                problem = "matches no SAE that northbound.saes admits; correct one of the two."
+                problem, step = "matches no SAE that northbound.saes admits", "correct one of the two."
             else:
                 continue
             effect = "An encryptor that is in no site gets no fresh keys"
-            yield pattern, f"northbound.sites.{site}: {pattern} {problem} {effect}"
+            yield (
+                pattern,
+                add_setting(f"northbound.sites.{site}", Text(f"{pattern} {problem}", f"{step} {effect}")),
+            )

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from urllib.parse import urlsplit
 
 from qkms.fs.redaction import redact
+from qkms.sentences import Text, add_setting
 from qkms_node.config.node import Config
 
 _URI_PATH = re.compile(r"[A-Za-z0-9._~%!$&'()*+,;=:@/-]+")  # RFC 3986
@@ -49,9 +50,8 @@ def find_kme_warnings(config: Config) -> Iterator[str]:
     """Yields a warning if [qkd] and the root policy disagree."""
     policy = config.root.policy
     if config.qkd is not None and policy == "pqc_only":
-        yield (
-            "root.policy: pqc_only ignores the KME in [qkd]; to use it, set require_qkd or prefer_qkd on every "
-            "node, and restart them"
-        )
+        step = "to use it, set require_qkd or prefer_qkd on every node, and restart them"
+        yield add_setting("root.policy", Text("pqc_only ignores the KME in [qkd]", step))
     if config.qkd is None and policy != "pqc_only" and not (config.me.witness or config.me.site):
-        yield f"root.policy: {policy} needs a KME; add a [qkd] section (docs/qkd/attach-kme.md), or set pqc_only"
+        step = "add a [qkd] section (docs/qkd/attach-kme.md), or set pqc_only"
+        yield add_setting("root.policy", Text(f"{policy} needs a KME", step))

@@ -3,13 +3,17 @@
 from collections.abc import Iterator
 
 from qkms.findings import Report, report_all
+from qkms.sentences import Text, add_setting
 from qkms_node.config.node import Config
 from qkms_node.config.partners import PartnerSection
 from qkms_node.config.qkd import QkdSection
 
-NO_ADMINISTRATOR = (
-    "access.admin: is empty, so nobody can manage access unless a policy in the ledger allows it; name an "
-    "operator's principal"
+NO_ADMINISTRATOR = add_setting(
+    "access.admin",
+    Text(
+        "is empty, so nobody can manage access unless a policy in the ledger allows it",
+        "name an operator's principal",
+    ),
 )
 
 

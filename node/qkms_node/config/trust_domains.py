@@ -10,6 +10,7 @@ from cryptography import x509
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import read_pem
 from qkms.pki.chains import leads_to
+from qkms.sentences import Text, add_setting
 from qkms.tls import TlsFilesError
 from qkms_node.access.ca_bundles import read_bundle
 from qkms_node.config.fields import ConfigError
@@ -37,28 +38,27 @@ def find_bundle_errors(tls: TlsSection) -> Iterator[str]:
         try:
             cas, problem = read_bundle(domain.ca)
         except TlsFilesError as error:
-            yield f"{FIELD}: {error}"
+            yield add_setting(FIELD, str(error))
             continue
         if cas and all(ca.not_valid_after_utc < datetime.now(UTC) for ca in cas):
             problem = "has only expired CAs"
         if problem:
-            yield f"{FIELD}: {domain.ca} {problem}, so no workload of {domain.name} is accepted; supply its bundle"
+            problem = f"{domain.ca} {problem}, so no workload of {domain.name} is accepted"
+            yield add_setting(FIELD, Text(problem, "supply its bundle"))
 
 
 def find_bundle_warnings(tls: TlsSection, admins: tuple[str, ...]) -> Iterator[str]:
     """Yields each setting that gives a foreign CA more or less power than it seems to."""
     for domain in tls.trust_domains:
         if _is_trusted_by_cluster(domain, tls.ca):
-            yield (
-                f"{FIELD}: a CA of {domain.name} is also trusted through {tls.ca}, so it can name operators and "
-                "nodes; remove it from there, or use a CA that is independent of the cluster's"
-            )
+            problem = f"a CA of {domain.name} is also trusted through {tls.ca}, so it can name operators and nodes"
+            step = "remove it from there, or use a CA that is independent of the cluster's"
+            yield add_setting(FIELD, Text(problem, step))
         for admin in admins:
             if admin.startswith(f"spiffe://{domain.name}/"):
-                yield (
-                    f"access.admin: {admin} cannot administer, because {domain.name} is a foreign trust domain; "
-                    "remove it, or name an operator of the cluster's own CA instead"
-                )
+                problem = f"{admin} cannot administer, because {domain.name} is a foreign trust domain"
+                step = "remove it, or name an operator of the cluster's own CA instead"
+                yield add_setting("access.admin", Text(problem, step))
 
 
 def _is_trusted_by_cluster(domain: TrustDomain, cluster_ca: Path) -> bool:

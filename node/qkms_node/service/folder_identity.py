@@ -15,6 +15,7 @@ from pathlib import Path
 
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably, sync_folder, write_temporary
+from qkms.sentences import Text
 from qkms_node.config.sections import NodeSection
 
 _ID_BYTES = 8
@@ -77,5 +78,11 @@ class FolderIdentity:
 
 def describe_failure(error: OSError, folder: Path, setting: str) -> str:
     """Says what failed in the folder of a setting, and what to do."""
-    advice = "" if isinstance(error, FolderUnknown) else f"; check the folder and disk of {setting}"
-    return f"{error.filename or folder}: {error.strerror or error}{advice}"
+    advice = "" if isinstance(error, FolderUnknown) else f"check the folder and disk of {setting}"
+    return describe_error(error, folder, advice)
+
+
+def describe_error(error: OSError, folder: Path | None = None, advice: str = "") -> str:
+    """Names the file of an error, or else the folder, and quotes the reason."""
+    path, reason = error.filename or folder, error.strerror or error
+    return Text(f'the error at {path} is "{reason}"', advice, message=Text(f"{path}: {reason}", advice))

@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from qkms.fs import lookup
+from qkms.sentences import Text
 
 _ROOT = 0
 
@@ -83,4 +84,4 @@ def describe_exposure(path: Path) -> str:
         return ""
     if status.st_uid == os.geteuid() == _ROOT and status.st_gid != _ROOT and status.st_gid in os.getgroups():
         allowed = 0o440  # 0600 would lock out the service that reads the file through its group
-    return f"mode {mode:04o} lets other users access it; set it to {allowed:04o}"
+    return Text(f"mode {mode:04o} lets other users access it", f"set it to {allowed:04o}")

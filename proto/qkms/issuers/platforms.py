@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from qkms.access_patterns import covers
 from qkms.issuers.terms import Terms
+from qkms.sentences import Text
 
 _GITHUB_COM = "https://token.actions.githubusercontent.com"
 _GITLAB_COM = "https://gitlab.com"
@@ -25,7 +26,9 @@ def list_problems(issuer: Terms) -> Iterator[str]:
     else:
         problems = []
     for problem, options in problems:
-        yield f"{issuer.name} {problem}; run: qkms issuer update {issuer.issuer_id} {options} --revoke-logins"
+        statement = f"{issuer.name} {problem}"
+        command = f"qkms issuer update {issuer.issuer_id} {options} --revoke-logins"
+        yield Text(statement, f"run `{command}`", message=f"{statement}; run: {command}")
 
 
 def _check_github(issuer: Terms) -> Iterator[tuple[str, str]]:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from qkms.issuers import platforms
 from qkms.issuers.overlap import may_overlap
 from qkms.issuers.terms import Terms
+from qkms.sentences import Text
 
 MAX_NAMED = 8
 
@@ -17,7 +18,9 @@ def list_problems(issuer: Terms) -> Iterator[str]:
     yield from platforms.list_problems(issuer)
     if _WITHOUT_PREFIX.match(issuer.principal):
         own = issuer.principal.replace("/service/", f"/service/{issuer.issuer_id}/", 1)
-        yield f"{issuer.name} can name services with certificates; give it a prefix of its own, as in {own}"
+        yield Text(
+            f"{issuer.name} can name services with certificates", f"give it a prefix of its own, as in {own}"
+        )
 
 
 def list_overlaps(issuer: Terms, others: Iterable[Terms]) -> Iterator[str]:
@@ -28,9 +31,10 @@ def list_overlaps(issuer: Terms, others: Iterable[Terms]) -> Iterator[str]:
         if may_overlap(each.principal, issuer.principal, each.claims, issuer.claims)
     ]
     if ids:
-        yield (
+        yield Text(
             f"{issuer.name} can name the same principals as {join_names(ids)}, so a token that one of them "
-            "accepts gets the roles meant for the other; give each issuer a prefix of its own"
+            "accepts gets the roles meant for the other",
+            "give each issuer a prefix of its own",
         )
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal
 
+from qkms.sentences import Text
 from qkms_qkd.telemetry.documents import Format, Scalar, TelemetryError, find, normalize
 
 Figure = Literal["qber", "key_rate", "state"]
@@ -62,9 +63,9 @@ def explain_doubt(layout: Layout, qber: float) -> str:
     """
     if layout.qber_unit != "percent" or not 0 < qber <= 0.0012:
         return ""
-    return (
-        'a QBER below 0.12% is implausible; if the device reports fractions, qber_unit = "percent" reads an '
-        "eavesdropper's 25% as 0.25%"
+    return Text(
+        "a QBER below 0.12% is implausible",
+        'if the device reports fractions, qber_unit = "percent" reads an eavesdropper\'s 25% as 0.25%',
     )
 
 

@@ -2,9 +2,12 @@
 
 from datetime import timedelta
 
+from qkms_client import NodeFinding
+from qkms_client.codec.mapping import record
 from qkms_client.verdict.credentials import Caller, Certificate
 from qkms_client.verdict.findings import CRITICAL, WARNINGS
 from qkms_client.verdict.judge import judge
+from qkms_node.api.handlers.status import _convert_finding
 from sdk_rigs.statuses import NOW, DescribedNode, change, respond
 
 DAY = timedelta(days=1)
@@ -30,3 +33,8 @@ def names(responses, caller=CALLER, **options):
     found = [finding.name for finding in judge(responses, NOW, caller, **options).findings]
     assert set(found) <= {*CRITICAL, *WARNINGS}
     return found
+
+
+def send(*reports):
+    """Returns the findings that a client gets for a node's reports."""
+    return tuple(record(NodeFinding, _convert_finding(each)) for each in reports)

@@ -9,6 +9,7 @@ from pathlib import Path
 import structlog
 
 from qkms.audit import AuditBroken, Head, calls_genesis
+from qkms.sentences import add_cause
 from qkms_node.audit.archive import archive, chain_start, delete_archived
 from qkms_node.audit.budget import DAY_S
 from qkms_node.audit.spool import STEM as MUTATIONS
@@ -114,9 +115,11 @@ class Archiver:
                     return
                 identity.require()
         except AuditBroken as broken:
-            failure = f"old audit files are not archived: {broken}; run qkms audit verify"
+            failure = add_cause("old audit files are not archived", str(broken), "run qkms audit verify")
         except OSError as error:
-            failure = f"old audit files are not archived: {describe_failure(error, folder, '[audit] archive_dir')}"
+            failure = add_cause(
+                "old audit files are not archived", describe_failure(error, folder, "[audit] archive_dir")
+            )
         if failure and failure != self.failure:
             log.error("audit.archive_failed", reason=failure)
         self.failure = failure

@@ -16,6 +16,7 @@ import structlog
 from qkms.audit import HEAD_BYTES, AuditBroken, Head, head_of
 from qkms.findings import Report, report_all
 from qkms.plurals import count_of
+from qkms.sentences import Text, add_cause
 from qkms_node.audit.archive import compress, remove
 from qkms_node.audit.budget import (
     DAY_S,
@@ -33,6 +34,7 @@ from qkms_node.audit.spool import STEM as MUTATIONS
 from qkms_node.audit.spool import Spool
 from qkms_node.config.sections import AuditSection
 from qkms_node.service.audit.reader import CALLS
+from qkms_node.service.folder_identity import describe_error
 from qkms_node.telemetry.audit import Retained
 
 log = structlog.get_logger(__name__)
@@ -123,7 +125,7 @@ class Retention:
             left = [self._calls.summaries.update(stem) for stem in (CALLS, MUTATIONS) if not self._stopping]
             self._lacks_summaries = any(left)
         except OSError as error:
-            failure = f"old audit files cannot be compressed or deleted: {error.filename}: {error.strerror}"
+            failure = add_cause("old audit files cannot be compressed or deleted", describe_error(error))
         if failure and failure != self.failure:
             log.error("audit.budget_failed", reason=failure)
         self.failure = failure
@@ -185,9 +187,9 @@ class Retention:
         is_protecting = any(file.end for file in (*usage.calls[len(surplus.calls) :], *usage.mutations))
         if not (days and surplus.missing_bytes and is_protecting):
             return ""
-        return (
-            f"the records of the last {days:g} days fill audit.max_bytes or the disk; raise the budget, lower "
-            "audit.min_keep_days, or move them with qkms-node archive-audit"
+        return Text(
+            f"the records of the last {days:g} days fill audit.max_bytes or the disk",
+            "raise the budget, lower audit.min_keep_days, or move them with qkms-node archive-audit",
         )
 
     def _describe_growth(self, usage: Usage) -> str:

@@ -19,6 +19,7 @@ from qkms.branches import Branch, Place
 from qkms.fs import lookup
 from qkms.fs.parts import Part
 from qkms.fs.places import label_audit_copy, place_audit_copy, read_last_record
+from qkms.sentences import add_cause
 from qkms_node.audit.segments import segments
 from qkms_node.config.node import Config
 from qkms_node.ledger.history.marks import read_branch
@@ -82,7 +83,7 @@ class AuditCopy:
                     series, records = window
                     self._copied = series, await run_detached(self._write, series, branch, records)
             except OSError as error:
-                failure = f"the audit log is not copied: {self._backups.describe_failure(error)}"
+                failure = add_cause("the audit log is not copied", self._backups.describe_failure(error))
             if failure and failure != self.failure:
                 log.error("backup.audit_not_copied", reason=failure)
             self.failure = failure

@@ -12,6 +12,7 @@ import structlog
 
 from qkms.branches import Branch
 from qkms.positions import Position
+from qkms.sentences import Text, add_cause
 from qkms_node.errors import QkmsError
 from qkms_node.service.backups.branching import Branching
 from qkms_node.service.backups.buffer import FrameBuffer, Waiting
@@ -80,8 +81,12 @@ class ContinuousBackup:
         """Why changes do not reach the folder in time; empty if they do."""
         if self._error or self.unwritten_s <= PROMISE_S:
             return self._error
-        why = "they wait for a full backup" if self._gap else "it is too slow; check the disk of [backup] dir"
-        return f"changes do not reach the backup folder: {self._refusal or why}"
+        why = (
+            "they wait for a full backup"
+            if self._gap
+            else Text("it is too slow", "check the disk of [backup] dir")
+        )
+        return add_cause("changes do not reach the backup folder", self._refusal or why)
 
     async def cut(self) -> None:
         """Runs forever."""
@@ -141,7 +146,7 @@ class ContinuousBackup:
                     await self._confirm()
             except OSError as error:
                 why = describe_failure(error, self._folder.path, "[backup] dir")
-                failure = f"changes do not reach the backup folder: {why}"
+                failure = add_cause("changes do not reach the backup folder", why)
                 self._reach = None
             if failure and failure != self._error:
                 log.error("backup.failed", reason=failure)

@@ -20,6 +20,7 @@ import structlog
 from qkms.branches import Mark, Place
 from qkms.findings import Report
 from qkms.plurals import count_of
+from qkms.sentences import Text, add_cause
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
@@ -34,7 +35,7 @@ from qkms_node.service.backups.series import Lineage, Series, list_own_series, r
 from qkms_node.service.cluster.backup import NO_RECOVERY_KEY, Backup, Capture
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.detached import run_detached
-from qkms_node.service.folder_identity import FolderUnknown
+from qkms_node.service.folder_identity import FolderUnknown, describe_error
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
@@ -171,7 +172,7 @@ class BackupSchedule:
             except QkmsError as error:  # only the quorum knows whose files these are
                 log.info("backup.folder_not_compared", code=error.code)
             except OSError as error:
-                failure = f"the backup folder is not compacted: {self._folder.describe_failure(error)}"
+                failure = add_cause("the backup folder is not compacted", self._folder.describe_failure(error))
             if failure and failure != self._unjoined:
                 log.error("backup.failed", reason=failure)
             self._unjoined = failure
@@ -195,13 +196,13 @@ class BackupSchedule:
                 is_lasting = error.code == "RECOVERY_CONFLICT" or self._now_ms() - self._delayed_ms >= GRACE_MS
                 failure = f"no backup is made, because {error.message}" if is_lasting else self._failure
             except TlsFilesInvalid as error:
-                failure = f"no backup is made, because it cannot be signed: {error}"
+                failure = add_cause("no backup is made, because it cannot be signed", str(error))
             except OSError as error:
-                failure = f"backups fail: {self._folder.describe_failure(error)}"
+                failure = add_cause("backups fail", self._folder.describe_failure(error))
                 if not isinstance(error, FileNotFoundError | FileExistsError | PermissionError | FolderUnknown):
                     pause_s = min(POLL_S, self.interval_ms / 1000)
             except Exception:
-                self._failure = "backups fail with an internal error; see the log of this node"
+                self._failure = Text("backups fail with an internal error", "see the log of this node")
                 await asyncio.sleep(POLL_S)
                 raise
             if failure and failure != self._failure:
@@ -245,7 +246,7 @@ class BackupSchedule:
             marks = self.branching.list_marks_since_start() if is_waiting else None
             await run_detached(self._delete_old, made, marks)
         except OSError as error:
-            self._undeleted = f"old backups are not deleted: {error.filename}: {error.strerror}"
+            self._undeleted = add_cause("old backups are not deleted", describe_error(error))
             log.error("backup.failed", reason=self._undeleted)
         else:
             self._undeleted = ""
@@ -255,9 +256,10 @@ class BackupSchedule:
             lineage = read_lineage(state)
         if not await run_detached(self._folder.is_emptied, lineage):
             return ""
-        return (
+        return Text(
             f"full backups keep vanishing from {self._section.dir}, and its segments cannot be restored without "
-            "one; let the program that moves or deletes them copy the whole folder instead"
+            "one",
+            "let the program that moves or deletes them copy the whole folder instead",
         )
 
     async def _find_time_left(self, series: Series) -> tuple[float, float]:

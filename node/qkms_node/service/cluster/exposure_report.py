@@ -9,6 +9,7 @@ import msgspec
 
 from qkms.findings import Report, join_with_and, report_all
 from qkms.plurals import count_of, pluralise
+from qkms.sentences import Text
 from qkms_node.access.guard import Guard
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
@@ -96,8 +97,11 @@ def list_warnings(state: State) -> list[Report]:
     if removed := exposure.get_exposure(state).removed_set:
         return report_all(
             "recovery-interrupted",
-            f"recovery set {removed} was removed, and its replacement has not finished. No shares can recover the "
-            f"root, and no backup is scheduled; run `qkms recovery init --replace {removed} --out-dir DIR`",
+            Text(
+                f"recovery set {removed} was removed, and its replacement has not finished. No shares can recover "
+                "the root, and no backup is scheduled",
+                f"run `qkms recovery init --replace {removed} --out-dir DIR`",
+            ),
         )
     if not roots or not exposure.is_recorded(state):
         return []
@@ -105,26 +109,26 @@ def list_warnings(state: State) -> list[Report]:
     if recovery is None:
         cause = "a copy of it was encrypted without QKD, for a backup or an earlier recovery key"
         remedy = "use clients of 0.4.0 or later for backups, and run `qkms root rotate`"
-        return [] if exposure.find_safe_epoch(state) else [Report(EXPOSED, f"{lost}, because {cause}; {remedy}")]
+        return (
+            [] if exposure.find_safe_epoch(state) else [Report(EXPOSED, Text(f"{lost}, because {cause}", remedy))]
+        )
     remedy = (
         f"run `qkms recovery init --replace {recovery.set_id} --out-dir DIR` with a profile for the site that you "
         "are in"
     )
     if not recovery.secret:
         cause = f"recovery set {recovery.set_id} has no recovery secret"
-        return [Report(EXPOSED, f"{lost} or later ones, because {cause}; {remedy}")]
+        return [Report(EXPOSED, Text(f"{lost} or later ones, because {cause}", remedy))]
     if not exposure.has_safe_secret(state):
-        return report_all(
-            EXPOSED,
-            f"{lost} or later ones, because a client before 0.4.0 has exposed the secret of recovery set "
-            f"{recovery.set_id} (expose_roots in the audit log); upgrade that client, and {remedy}",
-        )
+        cause = f"a client before 0.4.0 has exposed the secret of recovery set {recovery.set_id}"
+        text = f"{lost} or later ones, because {cause} (expose_roots in the audit log)"
+        return [Report(EXPOSED, Text(text, f"upgrade that client, and {remedy}"))]
     if exposure.has_used_secret(state):
-        return report_all(
-            "recovery-secret-known",
+        text = (
             f"the secret of recovery set {recovery.set_id} may be known outside the cluster, after a restore, a "
-            f"change of members or sites, or a replacement without a new root; {remedy}",
+            "change of members or sites, or a replacement without a new root"
         )
+        return [Report("recovery-secret-known", Text(text, remedy))]
     return []
 
 

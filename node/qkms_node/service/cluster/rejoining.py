@@ -5,6 +5,7 @@ import asyncio
 import structlog
 from msgspec.structs import replace
 
+from qkms.sentences import Text
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.service.cluster.bootstrap_mark import explain_missing_data, may_bootstrap, save_mark
@@ -74,9 +75,10 @@ class Rejoining:
             try:
                 await asyncio.to_thread(save_members, self._config, unlisted)
             except OSError as error:
-                return (
+                return Text(
                     f"{path} cannot be written ({error.strerror}), so this node may not find the cluster after a "
-                    "rebuild; list all members in [[cluster.members]]"
+                    "rebuild",
+                    "list all members in [[cluster.members]]",
                 )
             self._saved = unlisted
         return await self._save_sites() if current and not empty else ""
@@ -85,9 +87,10 @@ class Rejoining:
         try:
             await asyncio.to_thread(save_mark, self._config)
         except OSError as error:
-            problem = (
-                f"{error.filename}: {error.strerror}; if data_dir is ever empty at a start, this node may "
-                "bootstrap a new cluster. Let it write beside data_dir, or set cluster.joining = true"
+            problem = Text(
+                f"{error.filename}: {error.strerror}",
+                "if data_dir is ever empty at a start, this node may "
+                "bootstrap a new cluster. Let it write beside data_dir, or set cluster.joining = true",
             )
             if not self._mark_problem:
                 log.warning("membership.mark_not_saved", problem=problem)
@@ -107,9 +110,10 @@ class Rejoining:
         except OSError as error:
             if self._config.raft.link_keys != "require_qkd":
                 return ""
-            return (
+            return Text(
                 f"{site_file(self._config)} cannot be written ({error.strerror}), so this node may require keys "
-                "of the wrong peers after a rebuild; keep the sites and links in [cluster] up to date"
+                "of the wrong peers after a rebuild",
+                "keep the sites and links in [cluster] up to date",
             )
         self._saved_sites = sites
         return ""

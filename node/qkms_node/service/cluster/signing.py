@@ -17,6 +17,7 @@ from qkms.findings import Report
 from qkms.pki.authority import LEAF_LIFETIME, Authority, AuthorityUnusable, Subject, has_expired
 from qkms.pki.leaf import common_name_of
 from qkms.pki.renewal import is_expiring
+from qkms.sentences import Text
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
@@ -88,15 +89,15 @@ class Signing:
             return []
         if problem := self._find_problem(authority):
             remedy = self._choose_remedy(authority)
-            return [Report("cannot-sign", f"{self._node_id} cannot sign: its CA {problem}; {remedy}")]
+            return [Report("cannot-sign", Text(f"{self._node_id} cannot sign: its CA {problem}", remedy))]
         end = self._find_last_signature(authority)
         if not is_expiring(authority.certificate.not_valid_before_utc, end, self._now()):
             return []
         root = [authority.certificate, *authority.issuers][-1]
         is_last = root.not_valid_after_utc <= authority.certificate.not_valid_after_utc
         remedy = "replace the root CA (docs/operate/certificates.md)" if is_last else self._remedy
-        text = f"the CA of {self._node_id} expires, and signs only until {end:%Y-%m-%d %H:%M} UTC; {remedy}"
-        return [Report("ca-expiring", text)]
+        text = f"the CA of {self._node_id} expires, and signs only until {end:%Y-%m-%d %H:%M} UTC"
+        return [Report("ca-expiring", Text(text, remedy))]
 
     def create_request(self, principal: str, node_id: str) -> bytes:
         """Returns the request (PEM) for this node's next intermediate. Raises QkmsError."""

@@ -22,6 +22,7 @@ import structlog
 
 from qkms.findings import Report
 from qkms.fs import lookup
+from qkms.sentences import Text
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.fence import Fence, LoggedCommand, Visit
 from qkms_node.consensus.model.files import DiskFault
@@ -158,7 +159,7 @@ class Supersession(Fence):
         if self.claim is not None:
             return [Report("superseded", self._explain_stop(self.claim), f"history {self.claim.history}")]
         found = [
-            Report("second-cluster", f"{peer} {self._explain_caller(version)}", peer)
+            Report("second-cluster", self._explain_caller(peer, version), peer)
             for peer, (_, version) in sorted(self._list_callers().items())
         ]
         if self.mark is not None and time.monotonic() - self._heard_s < RECENT_S:
@@ -170,12 +171,14 @@ class Supersession(Fence):
     def _list_callers(self) -> dict[str, tuple[float, int]]:
         return {peer: call for peer, call in self._callers.items() if time.monotonic() - call[0] < RECENT_S}
 
-    def _explain_caller(self, version: int) -> str:
-        problem = "was given up or removed, but still runs"
+    def _explain_caller(self, peer: str, version: int) -> str:
+        problem = f"{peer} was given up or removed, but still runs"
         if lookup.is_visible(rehearsal := locate_rehearsal_mark(self._data_dir)):
-            return (
-                f"{problem}. This node continued alone in a copy of its data folder, so it does not tell the old "
-                f"nodes to stop; if it is to replace them, delete {rehearsal}"
+            return Text(
+                problem,
+                "this node continued alone in a copy of its data folder, so it does not tell the old nodes "
+                "to stop",
+                f"if it is to replace them, delete {rehearsal}",
             )
         if version < SINCE[Superseded]:
             return f"{problem}, with a release before 0.5.0, which does not stop serving by itself"

@@ -7,6 +7,7 @@ from contextlib import suppress
 import structlog
 
 from qkms.findings import Report
+from qkms.sentences import Text
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica
@@ -19,9 +20,9 @@ log = structlog.get_logger(__name__)
 
 TAKE_OVER_S = 5.0
 POLL_S = 0.05
-HAS_CA = (
-    "this witness has a CA, with which anyone who has its files can issue any certificate; revoke and delete that "
-    "CA (docs/operate/certificates.md#a-compromised-signing-node)"
+HAS_CA = Text(
+    "this witness has a CA, with which anyone who has its files can issue any certificate",
+    "revoke and delete that CA (docs/operate/certificates.md#a-compromised-signing-node)",
 )
 
 

@@ -15,6 +15,7 @@ import structlog
 from qkms.findings import Report
 from qkms.fs import lookup
 from qkms.fs.atomic import remove_durably, replace_durably
+from qkms.sentences import add_cause
 from qkms_node.service.qkd.links import Links
 from qkms_qkd.errors import LinkError
 
@@ -92,5 +93,7 @@ class ErasureCheck:
             effect = "so a thief with a node's folder and access to that KME could recover past fresh keys"
             yield Report("kme-keeps-keys", f"KME {kme} delivers a collected key again, {effect}")
         for kme in sorted(self._untested.keys() - self._keeping):
-            text = f"this node could not test whether KME {kme} erases delivered keys: {self._untested[kme]}"
+            text = add_cause(
+                f"this node could not test whether KME {kme} erases delivered keys", self._untested[kme]
+            )
             yield Report("kme-erasure-unknown", text)

@@ -14,8 +14,9 @@ from dataclasses import dataclass, field
 import structlog
 
 from qkms.durations import describe_duration
-from qkms.findings import Report
+from qkms.findings import Report, name_link, report_link
 from qkms.plurals import count_of
+from qkms.sentences import Text, add_cause, add_prefix
 from qkms_node.errors import QkmsError
 from qkms_node.keys.errors import WrapRejected
 from qkms_node.keys.hierarchy.sae_key import ShareBinding, unwrap_share, wrap_share
@@ -141,7 +142,7 @@ class FreshKeys:
                 Freshener(secret, FreshRecord(self._node_id, tuple(shares)))
                 for secret, *shares in zip(values, *by_node, strict=True)
             ]
-        problem = f"there is no QKD key for site {site}: {'; '.join(sorted(problems))}"
+        problem = add_cause(f"there is no QKD key for site {site}", "; ".join(sorted(problems)))
         if problem != self._last_failure[1]:
             log.warning("northbound.no_qkd_key", reason=problem)
         self._last_failure = time.monotonic(), problem
@@ -167,7 +168,7 @@ class FreshKeys:
         if (share := find_share(record, self._node_id)) is None:
             problem = "it was not among the nodes that the key was drawn for"
             if fresh.drawer in self._links.peers and (cause := self._links.problem(fresh.drawer)):
-                problem += f"; {cause}"
+                problem = Text(problem, f'the cause is "{cause}"', message=f"{problem}; {cause}")
         elif isinstance(key := await self._collector.wait_for_key(record, LATE_S), str):
             problem = key
             if not others and not self._collector.is_collecting(record.key_id):
@@ -191,7 +192,7 @@ class FreshKeys:
             record = state.sae_keys.get(key_id)
         if record is None or not record.sealed:  # another node has delivered it meanwhile
             return
-        text = f"{self._node_id} could not deliver a fresh key to {slave}, because {problem}"
+        text = add_prefix(f"{self._node_id} could not deliver a fresh key to {slave}, because ", problem)
         self._last_undelivered = time.monotonic(), text
         if key_id not in self._undelivered:
             self._undelivered.append(key_id)
@@ -218,7 +219,7 @@ class FreshKeys:
         failed_s, problem = self._last_failure
         if time.monotonic() - failed_s < REPORTED_S:
             effect = "were refused keys" if self.is_required else "got keys that only the root protects"
-            yield Report("encryptors-without-qkd", f"encryptors {effect}, because {problem}")
+            yield Report("encryptors-without-qkd", add_prefix(f"encryptors {effect}, because ", problem))
         failed_s, text = self._last_undelivered
         if time.monotonic() - failed_s < REPORTED_S:
             yield Report("encryptors-without-qkd", text, "collection")
@@ -235,15 +236,16 @@ class FreshKeys:
             stocks = (self._links.estimate_stock(peer) for peer in topology.sites.get(site, ()))
             if (stock := next(filter(None, stocks), None)) is None:
                 continue
-            link = "link " + " - ".join(sorted((topology.site_of[self._node_id], site)))
+            link = name_link(topology.site_of[self._node_id], site)
             if stock.lasts_s is None:
                 outlook = "it is too early to say how long they last"
             else:
                 minutes = max(1, round(stock.lasts_s / 60))
                 outlook = f"they last about {describe_duration(60 * minutes)} at the current demand"
             left = count_of(stock.keys, "stored key", spec=",")
-            text = f"{link}: an outage has left {left} for encryptors; {outlook}"
-            yield Report("encryptors-on-stock", text, link)
+            yield report_link(
+                "encryptors-on-stock", link, Text(f"an outage has left {left} for encryptors", outlook)
+            )
 
     def _choose_receivers(self, site: str) -> tuple[list[str], list[str]]:
         """The nodes of a site that would collect a QKD key now, and why the others would not."""

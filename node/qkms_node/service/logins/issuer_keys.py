@@ -24,6 +24,7 @@ import structlog
 from qkms.faults import fault
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
+from qkms.sentences import Text
 from qkms_node.access.jwks import JwksInvalid, read_jwks
 from qkms_node.access.jwts import KeySet
 from qkms_node.ledger.issuers.records import IssuerRecord
@@ -174,7 +175,8 @@ class IssuerKeys:
         effect = "its logins fail at this node"
         if end_ms > self._now_ms():
             effect = f"its last keys serve until {datetime.fromtimestamp(end_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC"
-        return f"the keys of issuers/{view.issuer_id} cannot be fetched, and {effect}; {view.failure}"
+        statement = f"the keys of issuers/{view.issuer_id} cannot be fetched, and {effect}"
+        return Text(statement, f'the cause is "{view.failure}"', message=f"{statement}; {view.failure}")
 
     def _list_issuers(self) -> list[IssuerRecord]:
         with self._store.view() as state:

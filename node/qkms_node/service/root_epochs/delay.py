@@ -1,5 +1,6 @@
 """The warning that a root epoch is due, but cannot be seeded or activated. Pure."""
 
+from qkms.sentences import add_cause
 from qkms_node.service.root_epochs.routes import Routes
 
 
@@ -14,4 +15,4 @@ def explain_delay(routes: Routes, active_epoch: int, reason: str) -> str:
     # A reason names a site only if that would stop serving keys, and otherwise its voters.
     sites = sorted({routes.topology.site_of[voter] for voter in routes.find_gaps()}) if routes.has_sites else []
     target = f" for {', '.join(f'site {site}' for site in sites)}" if sites else ""
-    return f"the next root epoch waits{target}: {reason}"
+    return add_cause(f"the next root epoch waits{target}", reason)

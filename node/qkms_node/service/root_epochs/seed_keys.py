@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import structlog
 
+from qkms.sentences import Text, list_clauses
 from qkms_node.config.qkd import RootSection
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import RefuseRoot
@@ -67,8 +68,13 @@ class SeedKeys:
         self._retry_ms = 0
         self._failures = 0
         self._exhausted = False  # the last problem was that stores had too few keys
-        self.trouble = ""
+        self._trouble = ""
         self.waiting = ""
+
+    @property
+    def trouble(self) -> str:
+        """Why the last attempt has failed, as a plain string that a command can carry."""
+        return str(self._trouble)
 
     async def draw(self, routes: Routes, settings: RootSection) -> Seeds | None:
         """Returns the keys for this node's neighbours, or grade PQC if the policy allows it; None: not now."""
@@ -85,13 +91,13 @@ class SeedKeys:
             routes = self._survey.take()
             problems = self._find_problems(routes)
         if problems and self._is_refused():
-            await self._refuse(_join_problems(problems))
+            await self._refuse(join_problems(problems))
             return None
         if not problems and (sites := self._find_unreachable_sites(routes)):
-            self.wait_for_learners(_join_problems(sites))
+            self.wait_for_learners(join_problems(sites))
             return None
         if self._monotonic_ms() < self._retry_ms:
-            self.waiting = self.trouble
+            self.waiting = self._trouble
             return None
         if not problems:
             drawn, learned = await self._draw_for_neighbours(routes)
@@ -102,9 +108,9 @@ class SeedKeys:
                 return Seeds(Grade.QKD_PQC, drawn)
             for peer, key in drawn.items():
                 self._links.keep(peer, key)
-        self.fail(_join_problems(problems))
+        self.fail(join_problems(problems))
         if self._is_refused():
-            await self._refuse(_join_problems(problems))
+            await self._refuse(join_problems(problems))
         return None
 
     def _find_problems(self, routes: Routes) -> dict[str, str]:
@@ -120,7 +126,7 @@ class SeedKeys:
             epoch = state.active_epoch
             is_urgent = state.root_needed
         return {
-            f"site {site} would stop serving keys": why
+            describe_site_risk(site): why
             for site, why in ({} if is_urgent else routes.find_unreachable_sites(epoch)).items()
             if not with_voters or routes.has_running_voter(site)
         }
@@ -146,7 +152,7 @@ class SeedKeys:
         """Records a failed attempt; the delay before the next one doubles."""
         if trouble != self.trouble:
             log.warning("root.waiting", reason=trouble)
-        self.trouble = self.waiting = trouble
+        self._trouble = self.waiting = trouble
         self._failures += 1
         backoff_ms = self._settings.retry_ms * 2 ** min(self._failures - 1, MAX_DOUBLINGS)
         self._retry_ms = self._monotonic_ms() + backoff_ms
@@ -157,7 +163,7 @@ class SeedKeys:
         """Records that only a site of learners holds up the epoch, which does not count towards a fallback."""
         if trouble != self.trouble:
             log.warning("root.waiting", reason=trouble)
-        self.trouble = self.waiting = trouble
+        self._trouble = self.waiting = trouble
         self._failing_since_ms = None
 
     def recover(self) -> None:
@@ -165,7 +171,7 @@ class SeedKeys:
         self._failing_since_ms = None
         self._failures = self._retry_ms = 0
         self._exhausted = False
-        self.trouble = self.waiting = ""
+        self._trouble = self.waiting = ""
 
     def _may_fall_back(self) -> bool:
         with self._store.view() as state:
@@ -185,13 +191,13 @@ class SeedKeys:
 
     async def _refuse(self, why: str) -> None:
         """Records one refusal in the ledger, for the caller and for watchers."""
-        self.waiting = f"refused: {why}"
+        self.waiting = Text("the rotation was refused", *list_clauses(why), message=f"refused: {why}")
         with self._store.view() as state:
             epoch = state.active_epoch
             stands = epoch in state.root_refusals and not state.root_requested
         if not stands:
             log.warning("root.refused", epoch=epoch, reason=why)
-            await self._proposer.execute(RefuseRoot(epoch, why))
+            await self._proposer.execute(RefuseRoot(epoch, str(why)))
 
 
 def is_epoch_required(state: State) -> bool:
@@ -199,5 +205,18 @@ def is_epoch_required(state: State) -> bool:
     return state.active_epoch == 0 or state.root_requested or state.root_needed
 
 
-def _join_problems(problems: dict[str, str]) -> str:
-    return "; ".join(f"{peer}: {why}" for peer, why in sorted(problems.items()))
+def describe_site_risk(site: str) -> str:
+    """The key of a whole site's problem, for `join_problems`."""
+    return f"site {site} would stop serving keys"
+
+
+def join_problems(problems: dict[str, str]) -> str:
+    """Describes why nodes or sites cannot get a root. The keys are node ids, or from `describe_site_risk`."""
+    ordered = sorted(problems.items())
+    clauses = [
+        f'if the new root were activated now, {key}. The cause is "{why}"'
+        if " " in key
+        else f'for {key}, the cause is "{why}"'
+        for key, why in ordered
+    ]
+    return Text(*clauses, message="; ".join(f"{key}: {why}" for key, why in ordered)) if problems else ""

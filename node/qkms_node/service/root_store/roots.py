@@ -27,6 +27,7 @@ from qkms.crypto.kem import HybridPrivateKey
 from qkms.fs import lookup
 from qkms.fs.atomic import remove_durably, replace_durably
 from qkms.redacted import Redacted
+from qkms.sentences import add_cause
 from qkms_node.errors import QkmsError
 from qkms_node.keys.hierarchy.root import derive_kek
 from qkms_node.keys.secret import KeyEncryptionKey, RootSecret
@@ -162,7 +163,9 @@ class RootStore:
         """What an operator must correct before the next rotation."""
         failed = self.token_problem and not self.sealed
         return (
-            [f"this node cannot store a new root, because its HSM fails: {self.token_problem}"] if failed else []
+            [add_cause("this node cannot store a new root, because its HSM fails", self.token_problem)]
+            if failed
+            else []
         )
 
     def check_key_file(self) -> str:

@@ -7,8 +7,9 @@ from typing import get_args
 import structlog
 from msgspec.structs import replace
 
-from qkms.findings import Report, name_link, report_all
+from qkms.findings import Report, name_link, report_all, report_link
 from qkms.fs.redaction import redact
+from qkms.sentences import Text, add_cause, add_setting
 from qkms_node.config.node import Config
 from qkms_node.config.qkd import KmeSection, RootSection
 from qkms_node.ledger.commands import BootstrapTopology, ReportAttachment
@@ -105,7 +106,9 @@ class Attachment:
             unfit = self._members.explain_unfit_declaration(state)
             is_witness = self._members.is_witness(state)
             is_recorded = has_sites(state) and self._node_id in state.members
-        found = [f"the sites in [cluster] are ignored: {unfit}; declare them with qkms sites"] if unfit else []
+        found: list[str] = []
+        if unfit:
+            found.append(add_cause("the sites in [cluster] are ignored", unfit, "declare them with qkms sites"))
         if is_recorded and is_witness and self._node_id not in topology.witnesses:
             found.append(
                 "this node is configured as a witness, but was not added as one, so the cluster expects it to "
@@ -124,9 +127,8 @@ class Attachment:
         effect = "are not used for the root" if self._allow_shared_kme is False else "still count as QKD keys"
         for peer in sorted(self._links.peers):
             if self._links.list_shared_kmes(peer):
-                link = name_link(self._node_id, peer)
-                text = f"{link}: one KME answers at both ends, so its keys cross no QKD link, and {effect}"
-                yield Report("shared-kme", text, link)
+                text = f"one KME answers at both ends, so its keys cross no QKD link, and {effect}"
+                yield report_link("shared-kme", name_link(self._node_id, peer), text)
 
     def _find_terms(self, topology: Topology, peer: str, is_strict: bool) -> LinkTerms | None:
         if not topology.may_have_link(self._node_id, peer):
@@ -184,12 +186,13 @@ class Attachment:
             return
         if topology.declaration.root_policy is None:
             source = ", ".join(node for node, own in configured.items() if own is policy)
-            yield (
-                f"root.policy: this node has {self._configured}, but the cluster follows {policy}, which is set "
-                f"on {source}; configure all nodes alike, or set one policy for all (qkms root policy)"
+            problem = (
+                f"this node has {self._configured}, but the cluster follows {policy}, which is set on {source}"
             )
+            step = "configure all nodes alike, or set one policy for all (qkms root policy)"
+            yield add_setting("root.policy", Text(problem, step))
         elif self._configured is RootPolicy.PQC_ONLY:
-            yield f"root.policy: with pqc_only this node uses no KME, but the cluster has {policy}"
+            yield add_setting("root.policy", f"with pqc_only this node uses no KME, but the cluster has {policy}")
 
     def _find_missing_kmes(self, topology: Topology) -> Iterator[str]:
         site = topology.site_of[self._node_id]

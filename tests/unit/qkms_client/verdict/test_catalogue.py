@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from qkms.findings import CATALOGUE, Severity
+from qkms.findings import CATALOGUE, Severity, report_link
 from qkms_client import NodeFinding
 from qkms_client.types import EpochState, EpochUse, Grade
 from qkms_client.verdict.credentials import Caller, Certificate
@@ -13,7 +13,7 @@ from qkms_client.verdict.findings import WARNINGS
 from qkms_client.verdict.judge import Level, judge
 from runbooks.documented_commands import ROOT
 from sdk_rigs.statuses import NOW
-from sdk_rigs.verdicts import CALLER, DAY, at, everywhere, names, three
+from sdk_rigs.verdicts import CALLER, DAY, at, everywhere, names, send, three
 
 WORDS = {Severity.HINT: "OK", Severity.WARNING: "WARNING", Severity.ALARM: "ALARM"}
 
@@ -41,15 +41,6 @@ def test_a_script_that_accepts_unready_approvers_also_accepts_too_few_of_them():
     assert judge(responses, NOW, CALLER, ignore=["approver-unready:alice"]).level is Level.WARNING
 
 
-@pytest.mark.parametrize(("release", "is_kept"), [("0.4.0", True), ("0.10.0", True), ("0.11.0", False)])
-def test_the_text_of_a_node_before_0_11_0_is_not_rewritten(release, is_kept):
-    text = "node.data_dir: its disk also holds seal.key_file, which opens every key; tls.private_key, which is bad"
-    responses = reporting(("disk-opens-keys", Severity.WARNING, text))
-    responses = {node: replace(status, version=release) for node, status in responses.items()}
-    [finding] = judge(responses, NOW, CALLER).findings
-    assert (text in finding.message) == is_kept
-
-
 def test_every_code_is_raised_somewhere():
     catalogue = ROOT / "proto/qkms/findings.py"
     paths = (*(ROOT / "node").rglob("*.py"), *(ROOT / "client/qkms_client/verdict").glob("*.py"))
@@ -74,7 +65,7 @@ def test_the_headline_names_a_revoked_certificate_rather_than_the_lag_that_it_ca
     [(("cut", "cut"), "cut. {}."), (("cut", "no response"), "at n1, cut. {}. At n2, no response.")],
 )
 def test_both_ends_of_a_link_give_one_finding_with_the_cause_of_each(causes, text):
-    one, other = (NodeFinding("link-down", 3, f"link n1 - n2: {cause}", "link n1 - n2") for cause in causes)
+    one, other = send(*(report_link("link-down", "link n1 - n2", cause) for cause in causes))
     [finding] = judge(at("n2", at("n1", three(), findings=(one,)), findings=(other,)), NOW, CALLER).findings
     assert finding.message == "n1, n2: on link n1 - n2, " + text.format(CATALOGUE["link-down"].consequence)
 

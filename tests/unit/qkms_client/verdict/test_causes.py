@@ -4,18 +4,17 @@ from dataclasses import replace
 
 import pytest
 
-from qkms.findings import CATALOGUE, name_link
+from qkms.findings import CATALOGUE, name_link, report_link
 from qkms_client import NodeFinding
 from qkms_client.verdict.judge import Level, judge
 from sdk_rigs.statuses import NOW, DescribedNode, change, respond
-from sdk_rigs.verdicts import CALLER, at, everywhere, three
+from sdk_rigs.verdicts import CALLER, at, everywhere, send, three
 
 SITES = {"e1": "east", "w1": "west", "w2": "west"}
 
 
-def report_link(node, peer):
-    link = name_link(node, peer)
-    return NodeFinding("link-down", 3, f"{link}: the link is down", link)
+def report_down(node, peer):
+    return report_link("link-down", name_link(node, peer), "the link is down")
 
 
 def cut_fibre(*, has_raft=True, link_keys="prefer_qkd"):
@@ -26,7 +25,7 @@ def cut_fibre(*, has_raft=True, link_keys="prefer_qkd"):
         far = [peer for peer in SITES if SITES[peer] != SITES[node]]
         responses[node] = change(
             status,
-            findings=tuple(report_link(node, peer) for peer in far),
+            findings=send(*(report_down(node, peer) for peer in far)),
             members=tuple(replace(each, connected=has_raft or each.id not in far) for each in status.members),
             settings={"raft.link_keys": link_keys},
         )

@@ -11,7 +11,6 @@ from qkd_rigs.topologies import edit_example
 from qkms.pki.algorithms import ML_DSA, P256
 from qkms.pki.authority import create_successor
 from qkms.pki.refusals import presents_ml_dsa
-from qkms_client import NodeFinding
 from qkms_client.verdict.judge import Level, judge
 from qkms_dev.cluster.waits import patient
 from qkms_node.assembly.classical_parts import check_classical_parts
@@ -23,7 +22,7 @@ from qkms_qkd.errors import LinkError
 from qkms_qkd.http.client import KmeHttpClient
 from qkms_qkd.http.tls import TlsFiles
 from sdk_rigs.statuses import NOW
-from sdk_rigs.verdicts import CALLER, at, three
+from sdk_rigs.verdicts import CALLER, at, send, three
 
 
 @pytest.fixture
@@ -62,9 +61,7 @@ def test_one_hint_names_each_classical_part_of_any_node_once(init, tmp_path):
     responses = three()
     for node, groups in (("n1", []), ("n2", [("partners/b", "x25519")])):
         [hint] = report(config, ["ci"], groups).values()
-        responses = at(
-            node, responses, findings=(NodeFinding(hint.kind.code, hint.kind.severity, hint, hint.subject),)
-        )
+        responses = at(node, responses, findings=send(hint))
     verdict = judge(responses, NOW, CALLER)
     assert verdict.level is Level.OK
     assert [each.message for each in verdict.findings] == [
