@@ -47,6 +47,11 @@ class LatencyTracker:
         self._slow_in_a_row = 0
 
     @property
+    def is_empty(self) -> bool:
+        """Whether no call has been served yet."""
+        return not self._times
+
+    @property
     def is_slow(self) -> bool:
         """Whether every recent response was slow, as when all nodes have slow disks."""
         return self._slow_in_a_row >= SLOW_IN_A_ROW

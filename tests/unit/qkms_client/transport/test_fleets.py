@@ -104,6 +104,30 @@ def test_threefold_demand_keeps_a_quarter_of_the_capacity():
     run_in_virtual_time(main)
 
 
+def test_a_new_client_holds_later_reads_back_from_its_first_timeout_on():
+    async def main():
+        cluster = Cluster()
+        cluster.set(delay_s=60)
+        first = asyncio.create_task(encrypt(client := cluster.connect()))
+        await asyncio.sleep(4)
+        await asyncio.gather(first, *(encrypt(client) for _ in range(10)), return_exceptions=True)
+        assert cluster.count("Encrypt") < 10
+
+    run_in_virtual_time(main)
+
+
+@pytest.mark.parametrize("timeout", [2, 15])
+def test_a_new_client_passes_two_nodes_that_do_not_respond(timeout):
+    async def main():
+        cluster = Cluster()
+        for name in ("west-1", "west-2"):
+            cluster.nodes[name].delay_s = 60
+        users = Users([cluster.connect()], rate=10, timeout=timeout)
+        assert (await users.count(30))[1] == 0
+
+    run_in_virtual_time(main)
+
+
 def test_a_failing_client_sends_less_than_a_working_one():
     async def main():
         cluster = Cluster()
