@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 from qkms_client.consistency import Consistency
 from qkms_client.flows import crypto, signing
 from qkms_client.transport.calls.call import Rules
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Encrypted, Key, Mac, PublicKey, Rewrapped, Signature, Verification
 from qkms_client.types.arguments import Octets, checked
 from qkms_client.types.secret import DataKey, Decapsulated, Decrypted, DerivedKey, Encapsulated

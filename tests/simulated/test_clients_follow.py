@@ -9,8 +9,8 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import AsyncClient, EventType, QkmsError, Rule, batch
 from qkms_client.errors import ProfileInvalid
-from qkms_client.transport.members import following
-from qkms_client.transport.members.following import POLL_S, UNUSED_S
+from qkms_client.transport.calls import following
+from qkms_client.transport.calls.following import POLL_S, UNUSED_S
 from qkms_client.types.access import AuditChain
 from simulations.directed import simulated
 from simulations.joining import add_learner, add_voter, remove

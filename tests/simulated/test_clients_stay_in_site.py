@@ -11,8 +11,8 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import batch, errors
 from qkms_client.aio.batching import STREAM_THRESHOLD
+from qkms_client.transport.calls.following import TICK_S
 from qkms_client.transport.members import home
-from qkms_client.transport.members.following import TICK_S
 from qkms_client.types.access import AuditChain
 from qkms_node.service.work.waiting import wait_for
 from simulations.directed import simulated, wait_for_root

@@ -11,7 +11,7 @@ from qkms_chaos.simulation.cluster.configuration import get_member
 from qkms_chaos.simulation.cluster.workload.pod import ISSUER, LIFETIME_S, PRINCIPAL, Platform
 from qkms_client import EventType, Rule
 from qkms_client.errors import LoginRefused, PermissionDenied, ProfileInvalid, Unavailable
-from qkms_client.transport.members.following import POLL_S
+from qkms_client.transport.calls.following import POLL_S
 from qkms_node.service.cluster.endpoints import Endpoints
 from simulations.directed import simulated
 from simulations.joining import add_voter, remove

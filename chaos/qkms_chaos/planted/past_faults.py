@@ -185,9 +185,9 @@ PAST_FAULTS: dict[str, PastFault] = {
         (
             Edit(f"{CLIENT}/transport/calls/rules.py", "self.directory.forget_history()", "pass"),
             Edit(
-                f"{CLIENT}/transport/members/following.py", "if self._history != rules.token.history:", "if False:"
+                f"{CLIENT}/transport/calls/following.py", "if self._history != rules.token.history:", "if False:"
             ),
-            Edit(f"{CLIENT}/transport/members/following.py", "unused=is_lost", "unused=False"),
+            Edit(f"{CLIENT}/transport/calls/following.py", "unused=is_lost", "unused=False"),
         ),
     ),
     "watch-ends-without-token": PastFault(

@@ -16,8 +16,8 @@ import grpc.aio
 from qkms.batchable import BY_PATH, MAX_BATCH_BYTES, SERVICE, BatchableMethod
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client.errors import DeadlineExceeded, Unavailable
-from qkms_client.transport.calls.flow import Event, Metadata, Send
 from qkms_client.transport.failures.status import error_of, event_of
+from qkms_client.transport.flow import Event, Metadata, Send
 
 STREAM_THRESHOLD = 8
 """Number of concurrent calls to a node above which further calls use a stream."""

@@ -8,8 +8,8 @@ from typing import Any
 import grpc.aio
 
 from qkms_client.errors import ClientClosed, DeadlineExceeded, Unavailable
-from qkms_client.transport.calls.flow import Event, OpenStream
 from qkms_client.transport.failures.status import error_of_call
+from qkms_client.transport.flow import Event, OpenStream
 
 
 class AsyncStream:

@@ -3,7 +3,7 @@
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import InvalidField
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types.access import Approval
 
 

@@ -8,7 +8,7 @@ from qkms.v1 import audit_pb2 as pb
 from qkms_client.codec import decode_access as decode
 from qkms_client.consistency import Consistency
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types import access as t
 
 VERIFY_PAGE = 50_000

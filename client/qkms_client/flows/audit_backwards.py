@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from qkms.v1 import audit_pb2 as pb
 from qkms_client.flows.audit import audit_page
 from qkms_client.transport.calls.call import Rules
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditChain, AuditRecord
 
 MAX_PAGE, MAX_RANGE = 1_000, 20_000

@@ -11,7 +11,7 @@ from qkms_client.errors import HistoryCompacted
 from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
 from qkms_client.flows.audit_missing import describe_gap, find_missing
 from qkms_client.transport.calls.call import Rules
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditAnchor, AuditChain, AuditKey, AuditRecord
 
 _PAGE = 1000

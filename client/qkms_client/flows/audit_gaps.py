@@ -18,7 +18,7 @@ from qkms_client.flows.audit_missing import describe_gap, find_missing
 from qkms_client.flows.census import Census
 from qkms_client.flows.watch import is_cut_off
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditChain, AuditKey
 
 

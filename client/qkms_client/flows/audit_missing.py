@@ -8,7 +8,7 @@ from qkms_client.codec import decode_access as decode
 from qkms_client.flows.audit import audit_page
 from qkms_client.flows.audit_backwards import position_of
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditChain, AuditGap
 
 

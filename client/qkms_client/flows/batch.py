@@ -19,9 +19,9 @@ from qkms.batchable import BY_PATH, MAX_BATCH_BYTES, MAX_BATCH_CALLS
 from qkms.crypto.limits import MAX_DATA_BYTES
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client.errors import AnswerNotUnderstood, BatchFull, DeadlineExceeded, QkmsError, Unavailable
-from qkms_client.transport.calls.flow import Event, Flow, Offer, Pause, Race, Send
-from qkms_client.transport.calls.methods import method_of
 from qkms_client.transport.failures.status import QUEUED, event_of
+from qkms_client.transport.flow import Event, Flow, Offer, Pause, Race, Send
+from qkms_client.transport.methods import method_of
 from qkms_client.types.tracebacks import clear_locals
 
 CALL_TIMEOUT_SHARE = 0.9

@@ -11,7 +11,7 @@ from qkms_client.codec.mapping import record
 from qkms_client.codec.validation import refuse_empty
 from qkms_client.consistency import Consistency
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types.certificates import CertificateSelector, KnownCertificate, Revocation, RevocationResult
 
 

@@ -14,7 +14,7 @@ from qkms_client.flows.keys import get_key
 from qkms_client.formats import cloud_imports
 from qkms_client.formats.cloud_imports import CloudExport
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 
 
 def export_for_cloud(

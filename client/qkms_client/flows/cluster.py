@@ -9,8 +9,8 @@ from qkms_client.codec import decode
 from qkms_client.errors import OutcomeUnknown, QkmsError
 from qkms_client.flows.repeats import call_or_replay
 from qkms_client.transport.calls.call import Rules, call, ensure_login, learn_members
-from qkms_client.transport.calls.flow import Flow, Pause
 from qkms_client.transport.failures.status import NotSent
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
 
 

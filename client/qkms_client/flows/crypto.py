@@ -7,8 +7,8 @@ from qkms_client.codec import decode
 from qkms_client.consistency import Consistency
 from qkms_client.lease_book import Lease
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
 from qkms_client.transport.failures.lease_refusals import Context
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Encrypted, Key, Rewrapped
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name

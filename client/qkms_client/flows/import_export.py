@@ -6,7 +6,7 @@ from qkms_client.codec import decode
 from qkms_client.consistency import Consistency
 from qkms_client.errors import UpgradeRequired
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Grade, ImportParameters, Key, KeyVersion
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name, version_name

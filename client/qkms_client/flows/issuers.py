@@ -8,7 +8,7 @@ from qkms.v1 import policy_pb2 as pb
 from qkms_client.errors import IssuerNotFound, PermissionDenied, RateLimited
 from qkms_client.flows.policy import ISSUERS, change, get
 from qkms_client.transport.calls.call import Rules
-from qkms_client.transport.calls.flow import Flow, Pause
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types.issuers import Issuer
 
 log = logging.getLogger(__name__)

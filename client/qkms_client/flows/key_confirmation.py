@@ -19,8 +19,8 @@ from qkms_client.errors import (
 )
 from qkms_client.sessions.authentication import Authenticator, runs_older_release
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow, Pause
-from qkms_client.transport.calls.methods import method_of
+from qkms_client.transport.flow import Flow, Pause
+from qkms_client.transport.methods import method_of
 from qkms_client.types import SessionState
 from qkms_client.types.pending import Agreed, PendingSession
 

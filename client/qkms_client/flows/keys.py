@@ -32,8 +32,8 @@ from qkms_client.errors import (
 )
 from qkms_client.flows.repeats import call_or_replay
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow, Pause
 from qkms_client.transport.failures.upgrades import SettingIgnored
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Activation, Algorithm, Key, KeyState, KeyVersion, Rotation, VersionState
 from qkms_client.types.names import key_name, version_name
 

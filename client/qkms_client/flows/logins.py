@@ -3,7 +3,7 @@
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
 from qkms_client.transport.calls.call import Rules, ensure_login
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.transport.identity.login_attempt import Identity
 
 

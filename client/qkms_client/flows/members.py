@@ -12,7 +12,7 @@ from qkms_client.errors import QkmsError, UpgradeRequired
 from qkms_client.flows.repeats import call_or_replay
 from qkms_client.flows.sites import wait_for_sites
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Member, MemberChange, invitation
 
 

@@ -6,9 +6,9 @@ from qkms_client.errors import InvalidField, LinkNotFound, QkmsError, TicketReje
 from qkms_client.flows.cluster import list_nodes
 from qkms_client.flows.keys import change_version, list_versions
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow, Pause
 from qkms_client.transport.failures.status import NotSent
 from qkms_client.transport.failures.upgrades import MethodMissing
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import KeyVersion, PartnerStaging
 
 

@@ -13,7 +13,7 @@ from qkms_client.codec.decode import header
 from qkms_client.codec.issuers import decode_issuer
 from qkms_client.consistency import Consistency
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types import access as t
 from qkms_client.types.enums import Grade
 from qkms_client.types.names import key_name

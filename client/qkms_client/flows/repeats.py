@@ -6,8 +6,8 @@ from google.protobuf.message import Message
 
 from qkms_client.errors import RequestIdReused
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow, Pause
-from qkms_client.transport.calls.methods import Request, Response
+from qkms_client.transport.flow import Flow, Pause
+from qkms_client.transport.methods import Request, Response
 
 
 def call_or_replay(

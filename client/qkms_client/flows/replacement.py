@@ -11,7 +11,7 @@ from qkms_client.flows.cluster import status
 from qkms_client.flows.sites import get_topology
 from qkms_client.replacement import ENROLMENT, SIGNING, Membership, Request, plan_step
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Member, RootPolicy
 from qkms_client.types.replacement import ReplacementStep
 

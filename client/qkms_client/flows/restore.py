@@ -33,8 +33,8 @@ from qkms_client.formats.audit_tail import convert_to_ms
 from qkms_client.formats.backup_file import OpenedBackup
 from qkms_client.formats.segments import Run, SegmentChain
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow, Pause
 from qkms_client.transport.failures.upgrades import is_unimplemented
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types.restore import RecoveredVersion, RestoreFinding, RestoreReport
 from qkms_client.types.roots import RestoreResult
 

@@ -21,7 +21,7 @@ from qkms_client.flows.census import take_census
 from qkms_client.flows.keys import change_version, get_key, list_versions
 from qkms_client.retirement import Retirement
 from qkms_client.transport.calls.call import Rules
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Key, KeyVersion, VersionState
 from qkms_client.types.access import AuditChain, AuditRecord
 from qkms_client.types.algorithms import MACS

@@ -11,7 +11,7 @@ from qkms_client.errors import VersionConflict
 from qkms_client.flows import batch
 from qkms_client.flows.keys import list_versions
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow, Pause
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Grade, Key, Mac, PublicKey, Signature, Verification, VersionState
 from qkms_client.types.arguments import Octets
 from qkms_client.types.frozen import frozen

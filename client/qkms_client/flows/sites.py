@@ -8,7 +8,7 @@ from qkms_client.consistency import Consistency, linearizable
 from qkms_client.errors import PermissionDenied, UpgradeRequired
 from qkms_client.flows.cluster import status
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.flow import Flow
 from qkms_client.types import DeclaredTopology, NodeStatus, Topology
 
 SITES_VERSION = 7

@@ -15,8 +15,8 @@ from qkms_client.consistency import linearizable
 from qkms_client.errors import EtagMismatch, InvalidField, QkmsError
 from qkms_client.flows.keys import get_key, update_key
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Flow
 from qkms_client.transport.failures.retry import Verdict, verdict
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Key, KeyImport
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name

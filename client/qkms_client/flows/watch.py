@@ -31,13 +31,13 @@ from qkms_client.errors import (
 )
 from qkms_client.transport.calls.attempts import log_in
 from qkms_client.transport.calls.call import Rules, race
-from qkms_client.transport.calls.flow import Event, Flow, Forked, OpenStream, Pause, Receive
-from qkms_client.transport.calls.methods import method_of
 from qkms_client.transport.calls.node_checks import open_stream
 from qkms_client.transport.failures.outdated import explain_earlier_history, unless_emptied
 from qkms_client.transport.failures.retry import Verdict, lacks_token, verdict
 from qkms_client.transport.failures.status import UNAUTHENTICATED, unless_expired
+from qkms_client.transport.flow import Event, Flow, Forked, OpenStream, Pause, Receive
 from qkms_client.transport.identity.login_attempt import Identity
+from qkms_client.transport.methods import method_of
 from qkms_client.types import KeyEvent
 
 log = logging.getLogger(__name__)

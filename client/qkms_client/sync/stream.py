@@ -8,8 +8,8 @@ from typing import Any
 import grpc
 
 from qkms_client.errors import ClientClosed, DeadlineExceeded, Unavailable
-from qkms_client.transport.calls.flow import Event, Forked, OpenStream
 from qkms_client.transport.failures.status import error_of_call
+from qkms_client.transport.flow import Event, Forked, OpenStream
 from qkms_client.transport.process.background import clean_up, start
 from qkms_client.transport.process.greenlets import call_stream, is_in_hub
 from qkms_client.transport.process.interruptions import is_within_call

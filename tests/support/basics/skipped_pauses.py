@@ -9,7 +9,7 @@ import pytest
 
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.sync.runner import Runner
-from qkms_client.transport.calls.flow import Event, Pause, Step
+from qkms_client.transport.flow import Event, Pause, Step
 
 
 class SkippedPauses:

@@ -28,7 +28,7 @@ import gevent.socket
 from qkms.addresses import split_address
 from qkms_client import Client, batch, lease_book, load_profile
 from qkms_client.flows import crypto as flows
-from qkms_client.transport.members.following import TICK_S
+from qkms_client.transport.calls.following import TICK_S
 
 direct = load_profile(sys.argv[1])
 [(node, address)] = direct.endpoints.items()

@@ -14,8 +14,8 @@ from qkms.crypto.session import Initiator, Parameters, Party, Responder, Session
 from qkms.v1 import session_pb2 as pb
 from qkms_client.errors import SessionNotEstablished
 from qkms_client.sessions import relayed
-from qkms_client.transport.calls.flow import Pause, Send
-from qkms_client.transport.calls.methods import method_of
+from qkms_client.transport.flow import Pause, Send
+from qkms_client.transport.methods import method_of
 
 LOOKS = 20
 KeysFlow = Generator[Any, Any, SessionKeys]

@@ -11,8 +11,8 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.pki import issue
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_client import AsyncClient, Profile, errors
-from qkms_client.transport.calls.flow import Event
 from qkms_client.transport.failures.status import NotSent
+from qkms_client.transport.flow import Event
 
 HANDSHAKE = "handshake"
 MAX_QUEUED_S = 30

@@ -27,9 +27,9 @@ from qkms_client.flows.sessions import join_session, open_session
 from qkms_client.profile import Profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport.calls.call import Rules
-from qkms_client.transport.calls.flow import Callback, Event, Flow, Pause, Send
-from qkms_client.transport.calls.methods import RevisionToken
+from qkms_client.transport.flow import Callback, Event, Flow, Pause, Send
 from qkms_client.transport.members.routing import Router
+from qkms_client.transport.methods import RevisionToken
 
 PAYMENTS = "spiffe://qkms.dev/service/payments"
 LEDGER = "spiffe://qkms.dev/service/ledger"

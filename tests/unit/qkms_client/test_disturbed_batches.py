@@ -20,7 +20,7 @@ from qkms.pki.development import Identity
 from qkms_client import AsyncClient, RateLimit, Rule, batch, load_profile
 from qkms_client.errors import QkmsError
 from qkms_client.flows import batch as flows
-from qkms_client.transport.calls.flow import Disconnect, Pause, Send
+from qkms_client.transport.flow import Disconnect, Pause, Send
 from qkms_dev.cluster.waits import patient
 from qkms_node.config import sections
 from sdk_rigs.either_client import Sdk

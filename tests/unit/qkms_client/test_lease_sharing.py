@@ -16,9 +16,9 @@ from qkms_client.aio.flights import AsyncFlights
 from qkms_client.flows import crypto as flows
 from qkms_client.sync.flights import Flights
 from qkms_client.testing import MemoryServer
-from qkms_client.transport.calls.flow import Pause
 from qkms_client.transport.failures import lease_refusals
 from qkms_client.transport.failures.lease_refusals import Refusals, Scope, classify
+from qkms_client.transport.flow import Pause
 from qkms_client.types.access import RateLimit, Rule
 from qkms_dev.cluster.waits import patient
 

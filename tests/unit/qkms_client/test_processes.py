@@ -155,7 +155,7 @@ FORK_IN_FLIGHT = """
 import os, signal, threading
 from qkms_client import Client
 from qkms_client.flows import crypto as flows
-from qkms_client.transport.calls.flow import Callback
+from qkms_client.transport.flow import Callback
 from dataclasses import replace
 
 begun, end, lease = threading.Event(), threading.Event(), flows.lease

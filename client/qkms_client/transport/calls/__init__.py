@@ -1,1 +1,1 @@
-"""One call from start to end, as steps without IO that both clients run. Begin with `flow` and `call`."""
+"""One call from start to end, as steps without IO that both clients run. Begin with `call`."""

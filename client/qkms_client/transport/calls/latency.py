@@ -6,7 +6,7 @@ stands out.
 
 from dataclasses import dataclass
 
-from qkms_client.transport.calls.methods import Method, Request, Response
+from qkms_client.transport.methods import Method, Request, Response
 
 WEIGHT = 0.05
 """Weight of the newest response in the average."""

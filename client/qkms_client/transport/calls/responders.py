@@ -12,8 +12,8 @@ from google.protobuf.message import Message
 
 from qkms.v1 import cluster_pb2
 from qkms_client.errors import RootNotReady, Unavailable
-from qkms_client.transport.calls.flow import Event, Flow, OpenStream, Pause, Send
 from qkms_client.transport.calls.rules import Rules, read_header
+from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Send
 
 SERVED_BY_WITNESS = frozenset(
     {"GetStatus", "Seal", "Unseal", "Approve"}

@@ -10,6 +10,7 @@ from qkms.tls.node_identity import node_certificate
 from qkms.v1 import enrol_pb2_grpc
 from qkms_client.profile import Profile
 from qkms_client.transport.channels.balancers import find_new_node
+from qkms_client.transport.channels.channel_options import options
 from qkms_client.transport.failures.status import error_of_call
 from qkms_client.transport.failures.upgrades import unless_too_old
 from qkms_client.transport.process.forking import CALLS
@@ -34,7 +35,7 @@ def open_enrol_service(
     known = known or [check_node(profile, address)]
     _, certificate, private_key = profile.read_tls()
     credentials = grpc.ssl_channel_credentials("".join(known).encode(), private_key, certificate)
-    with open_channel(address, credentials, profile.proxy) as channel, CALLS:
+    with open_channel(address, credentials, options(profile.proxy)) as channel, CALLS:
         try:
             yield enrol_pb2_grpc.EnrolServiceStub(channel)
         except grpc.RpcError as error:

@@ -7,7 +7,7 @@ times out at once. And while the clock stands still, the SDK's own deadline neve
 import time
 
 from qkms_client.errors import DeadlineExceeded, QkmsError, Retryable
-from qkms_client.transport.calls.flow import Event
+from qkms_client.transport.flow import Event
 
 PROBLEM = (
     "freezegun has replaced the clock that qkms and gRPC need for their deadlines; "

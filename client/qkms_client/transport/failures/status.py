@@ -26,7 +26,7 @@ from qkms_client.errors import (
     QkmsError,
     Unavailable,
 )
-from qkms_client.transport.calls.flow import Event
+from qkms_client.transport.flow import Event
 
 DOMAIN = "qkms"
 DETAILS_KEY = "grpc-status-details-bin"

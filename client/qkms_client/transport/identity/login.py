@@ -17,12 +17,12 @@ from dataclasses import replace
 from qkms.fs.pem import PemText, read_source
 from qkms_client.errors import ProfileInvalid, QkmsError, Retryable, Unavailable
 from qkms_client.profile import Profile
-from qkms_client.transport.calls.flow import Flow, Pause
-from qkms_client.transport.calls.methods import RevisionToken
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.transport.identity.credentials import BaseCredentials, read_ca
 from qkms_client.transport.identity.login_attempt import MAX_ATTEMPT_S, Identity, Plan, attempt_login
 from qkms_client.transport.identity.login_targets import list_targets
 from qkms_client.transport.members.directory import Directory
+from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.process.background import start
 from qkms_client.transport.process.forking import CALLS
 

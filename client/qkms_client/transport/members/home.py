@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from qkms.endpoints import LEFT_SITE
-from qkms_client.transport.calls.flow import Metadata
+from qkms_client.transport.flow import Metadata
 from qkms_client.transport.members.endpoint import Endpoint
 
 log = logging.getLogger(__name__)

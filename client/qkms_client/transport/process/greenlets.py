@@ -23,8 +23,7 @@ from weakref import WeakSet
 import grpc
 
 from qkms.fs import lookup
-from qkms_client.transport.calls.flow import Metadata, OpenStream
-from qkms_client.transport.channels.channel_options import options
+from qkms_client.transport.flow import Metadata, OpenStream
 from qkms_client.transport.process.forking import CALLS, MAX_WAIT_S
 
 SPARE_THREADS = 10
@@ -52,13 +51,11 @@ class _OwnChannel:
         return self._inner.next_call_event()
 
 
-def open_channel(
-    address: str, credentials: grpc.ChannelCredentials, proxy: str, *, crypto: bool = False
-) -> grpc.Channel:
+def open_channel(address: str, credentials: grpc.ChannelCredentials, options: Any) -> grpc.Channel:
     """Creates a blocking channel. Make its calls with `call_unary`, and close it."""
     cooperate()
     with CALLS:
-        channel = grpc.secure_channel(address, credentials, options=options(proxy, crypto=crypto))
+        channel = grpc.secure_channel(address, credentials, options=options)
     if _is_patched():
         _adopt(channel)
     if cooperate():

@@ -16,7 +16,7 @@ from qkms_client.cli.main import main
 from qkms_client.errors import DeadlineExceeded
 from qkms_client.sync.runner import Runner
 from qkms_client.testing import MemoryServer
-from qkms_client.transport.calls.flow import Event, Send
+from qkms_client.transport.flow import Event, Send
 from qkms_dev.cluster.waits import patient
 from runbooks.command_tree import commands
 from sdk_rigs.profile_files import write_profile

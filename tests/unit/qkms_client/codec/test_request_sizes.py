@@ -14,9 +14,9 @@ from qkms_client.codec.validation import MAX_REQUEST_BYTES, check_size
 from qkms_client.flows.restore import PART_BYTES
 from qkms_client.testing import MemoryServer
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Event, Pause
-from qkms_client.transport.calls.methods import RevisionToken
+from qkms_client.transport.flow import Event, Pause
 from qkms_client.transport.members.routing import Router
+from qkms_client.transport.methods import RevisionToken
 from qkms_node.frontends import messages
 
 pytestmark = pytest.mark.node

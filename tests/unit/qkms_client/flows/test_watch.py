@@ -10,10 +10,10 @@ from qkms.v1 import key_pb2 as pb
 from qkms_client import errors as e
 from qkms_client.flows.watch import MAX_LAG, WatchState
 from qkms_client.transport.calls.call import Rules
-from qkms_client.transport.calls.flow import Event, Flow, OpenStream, Pause, Receive
-from qkms_client.transport.calls.methods import RevisionToken
 from qkms_client.transport.failures.status import NotSent
+from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
 from qkms_client.transport.members.routing import Router
+from qkms_client.transport.methods import RevisionToken
 from qkms_client.types import KeyEvent
 
 NODES = ("node-1", "node-2", "node-3")

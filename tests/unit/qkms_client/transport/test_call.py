@@ -15,11 +15,11 @@ from qkms_client import Encrypted, batch
 from qkms_client import errors as e
 from qkms_client.flows.batch import run
 from qkms_client.transport.calls.call import Rules, call
-from qkms_client.transport.calls.flow import Event, Flow, Pause, Send
 from qkms_client.transport.calls.latency import FAILOVER_FACTOR, MIN_FAILOVER_S
-from qkms_client.transport.calls.methods import RevisionToken
 from qkms_client.transport.failures.status import NotSent, Rejected
+from qkms_client.transport.flow import Event, Flow, Pause, Send
 from qkms_client.transport.members.routing import FIRST_BACKOFF_S, Router
+from qkms_client.transport.methods import RevisionToken
 
 REQUEST_ID = "7f1c6d52-2b43-4d5f-8a86-0b1f5a5d9f01"
 NODES = ("node-1", "node-2", "node-3")

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from qkms.v1 import common_pb2
 from qkms_client.consistency import STALE_OK, at_least, bounded, linearizable
-from qkms_client.transport.calls.methods import Freshness, RevisionToken
+from qkms_client.transport.methods import Freshness, RevisionToken
 
 
 def test_levels_on_the_wire() -> None:

@@ -15,10 +15,10 @@ from qkms.batchable import CRYPTO_GROUP, CRYPTO_PORT
 from qkms.fs.atomic import replace_durably
 from qkms.v1 import crypto_pb2
 from qkms_client import batch, errors
-from qkms_client.transport.calls.flow import Event, Send
-from qkms_client.transport.calls.methods import method_of
 from qkms_client.transport.channels import crypto_channels
 from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES, CryptoChannels
+from qkms_client.transport.flow import Event, Send
+from qkms_client.transport.methods import method_of
 from qkms_dev.cluster.waits import patient
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.http2.calls import CryptoCalls

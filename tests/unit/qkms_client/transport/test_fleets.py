@@ -11,7 +11,7 @@ import pytest
 from qkms.v1 import crypto_pb2, key_pb2
 from qkms_client import errors
 from qkms_client.transport.calls.call import call
-from qkms_client.transport.calls.flow import Event
+from qkms_client.transport.flow import Event
 from sdk_rigs.queueing_nodes import HANDSHAKE, Cluster, run_in_virtual_time
 
 pytestmark = pytest.mark.slow

@@ -20,7 +20,8 @@ from qkms.endpoints import hash_endpoints
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
 from qkms_client import Client, batch, errors, linearizable, load_profile
-from qkms_client.transport.members import directory, following
+from qkms_client.transport.calls import following
+from qkms_client.transport.members import directory
 from qkms_client.transport.members.member_file import list_remembered
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk

@@ -7,12 +7,12 @@ import pytest
 
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2, policy_pb2, session_pb2
 from qkms_client import Profile, errors, load_profile
-from qkms_client.transport.calls.methods import method_of
 from qkms_client.transport.members.directory import Directory
 from qkms_client.transport.members.endpoint import Endpoint
 from qkms_client.transport.members.home import Home
 from qkms_client.transport.members.member_file import MemberFile
 from qkms_client.transport.members.routing import Router
+from qkms_client.transport.methods import method_of
 
 SITES = {"west-1": "west", "west-2": "west", "east-1": "east", "cloud-1": "cloud"}
 

@@ -11,9 +11,9 @@ import pytest
 from basics.eventually import eventually
 from one_node.local_node import local_node
 from qkms_client.errors import DeadlineExceeded
-from qkms_client.transport.calls.flow import Event
 from qkms_client.transport.channels.connections import Connections
 from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES, CryptoChannels
+from qkms_client.transport.flow import Event
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk
 

@@ -9,7 +9,7 @@ import pytest
 from qkms.fs.pem import PemText
 from qkms_client import Login, LoginResult, Profile
 from qkms_client.errors import LoginRefused, Unavailable
-from qkms_client.transport.calls.flow import Event
+from qkms_client.transport.flow import Event
 from qkms_client.transport.identity import login as module
 from qkms_client.transport.identity.login_attempt import Identity
 

@@ -17,12 +17,12 @@ from dataclasses import dataclass
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import DeadlineExceeded, PermissionDenied, QkmsError
 from qkms_client.transport.calls.call import Rules, fetch_endpoints
-from qkms_client.transport.calls.flow import Disconnect, Flow, Pause, Send
-from qkms_client.transport.calls.methods import method_of
 from qkms_client.transport.calls.responders import ask
 from qkms_client.transport.failures.status import UNAUTHENTICATED, CertificateUnusable, Rejected
 from qkms_client.transport.failures.upgrades import is_unimplemented
+from qkms_client.transport.flow import Disconnect, Flow, Pause, Send
 from qkms_client.transport.members.directory import Directory
+from qkms_client.transport.methods import method_of
 
 log = logging.getLogger(__name__)
 

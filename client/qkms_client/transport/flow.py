@@ -11,7 +11,7 @@ from typing import Any, TypeAlias, TypeVar
 from google.protobuf.message import Message
 
 from qkms_client.errors import QkmsError, Unavailable
-from qkms_client.transport.calls.methods import Method
+from qkms_client.transport.methods import Method
 from qkms_client.types.frozen import frozen
 
 MIN_CONNECT_S = 0.01
