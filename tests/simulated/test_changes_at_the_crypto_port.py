@@ -9,7 +9,8 @@ import pytest
 from qkms_chaos.simulation.cluster.configuration import CRYPTO_PORT, OPERATOR
 from qkms_chaos.simulation.cluster.rpc.transport import reset
 from qkms_client import AuditChain, CertificateSelector, Rule, errors
-from qkms_client.transport.channels.crypto_channels import CROWD, MIN_RESPONSES
+from qkms_client.transport.sender import CROWD, MIN_RESPONSES
+from sdk_rigs.either_client import list_channels
 from simulations.directed import list_followers, simulated
 from simulations.either_listener import listener as listener
 
@@ -68,7 +69,7 @@ async def test_a_firewall_that_begins_to_drop_every_crypto_port_costs_a_change_o
         await asyncio.sleep(1)
         for _ in range(2 * MIN_RESPONSES):
             await kms.enable_key("k")
-    assert len(kms._connections.crypto.endpoints) == 3
+    assert len(list_channels(kms, "crypto")) == 3
     dropped = []
     for node in sim.hosts:
         sim.transport.servers[f"{node}:{CRYPTO_PORT}"].accept = lambda call, _: dropped.append(call)

@@ -10,8 +10,10 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import AsyncClient, EventType, QkmsError, Rule, batch
 from qkms_client.errors import ProfileInvalid
 from qkms_client.transport.calls import following
-from qkms_client.transport.calls.following import POLL_S, UNUSED_S
+from qkms_client.transport.calls.following import POLL_S
+from qkms_client.transport.dialler import UNUSED_S
 from qkms_client.types.access import AuditChain
+from sdk_rigs.either_client import list_channels
 from simulations.directed import simulated
 from simulations.joining import add_learner, add_voter, remove
 
@@ -105,7 +107,7 @@ async def test_clients_spread_over_near_nodes_and_learners_with_one_connection_e
         quiet = [{await find_server(client) for _ in range(3)} for client in clients]
         assert all(len(nodes) == 1 for nodes in quiet)
         assert set().union(*quiet) == {"node-1", "node-2", "node-5"}
-        assert {len(client._connections.main) for client in clients} == {1}
+        assert {len(list_channels(client)) for client in clients} == {1}
 
         busy = Counter([await find_server(clients[0]) for _ in range(600)])
         assert busy.keys() == {"node-1", "node-2", "node-5"}

@@ -35,31 +35,23 @@ class StreamsUnsupported(Exception):
     """The node does not support streams; nothing was sent to it."""
 
 
+def is_streamed(step: Send, in_flight: int) -> bool:
+    """Whether to send a step over a stream, when so many other calls are `in_flight` on its channel."""
+    is_batchable = in_flight >= STREAM_THRESHOLD and step.method.path in BY_PATH
+    return is_batchable and step.request.ByteSize() <= MAX_BATCH_BYTES
+
+
 class StreamPool:
-    """The streams to one node; none are opened unless `allowed`."""
+    """The streams on one channel."""
 
-    def __init__(self, allowed: bool) -> None:
+    def __init__(self) -> None:
         self._streams: list[_Stream] = []
-        self.in_flight = 0
-        self._supported = allowed
-
-    def wants(self, step: Send) -> bool:
-        """Whether to send this step over a stream."""
-        return (
-            self._supported
-            and self.in_flight >= STREAM_THRESHOLD
-            and step.method.path in BY_PATH
-            and step.request.ByteSize() <= MAX_BATCH_BYTES
-        )
-
-    def __enter__(self) -> None:
-        self.in_flight += 1
-
-    def __exit__(self, *_: object) -> None:
-        self.in_flight -= 1
+        self._supported = True
 
     async def send(self, channel: grpc.aio.Channel, step: Send) -> Event:
-        """Makes the call over a stream of `channel`. Raises NotServed."""
+        """Makes the call over a stream of `channel`. Raises StreamsUnsupported."""
+        if not self._supported:
+            raise StreamsUnsupported
         try:
             return await self._stream(channel, step.metadata).send(BY_PATH[step.method.path], step)
         except StreamsUnsupported:
@@ -72,8 +64,8 @@ class StreamPool:
             stream.close()
 
     def _stream(self, channel: grpc.aio.Channel, metadata: Metadata) -> "_Stream":
-        # A stream that has ended, or has another channel or metadata, takes no new calls; its current ones go on.
-        self._streams = [s for s in self._streams if s.open and s.channel is channel and s.metadata == metadata]
+        # A stream that has ended, or has other metadata, takes no new calls; its current ones go on.
+        self._streams = [s for s in self._streams if s.open and s.metadata == metadata]
         least = min(self._streams, key=lambda s: s.calls, default=None)
         if least is None or (least.calls >= STREAM_CALLS and len(self._streams) < MAX_STREAMS):
             least = _Stream(channel, metadata)
@@ -85,7 +77,6 @@ class _Stream:
     """One stream and the calls on it."""
 
     def __init__(self, channel: grpc.aio.Channel, metadata: Metadata) -> None:
-        self.channel = channel
         self.metadata = metadata
         self.open = True
         self._ids = count(1)
@@ -105,7 +96,7 @@ class _Stream:
         return len(self._waiting)
 
     async def send(self, method: BatchableMethod, step: Send) -> Event:
-        """Sends one call and waits for its response. Raises NotServed."""
+        """Sends one call and waits for its response. Raises StreamsUnsupported."""
         number = next(self._ids)
         loop = asyncio.get_running_loop()
         result: asyncio.Future[Event] = loop.create_future()

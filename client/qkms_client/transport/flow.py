@@ -4,7 +4,7 @@ A flow yields steps and receives an event for each: the time, and the result.
 The sync and the async client differ only in how they perform a step.
 """
 
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias, TypeVar
 
@@ -13,9 +13,6 @@ from google.protobuf.message import Message
 from qkms_client.errors import QkmsError, Unavailable
 from qkms_client.transport.methods import Method
 from qkms_client.types.frozen import frozen
-
-MIN_CONNECT_S = 0.01
-"""Time for a new connection if the wait for another call's connection has used up its own."""
 
 HEAD_START_S = 0.1
 """A connection within a site takes less than this, and one to a distant site more."""
@@ -83,13 +80,6 @@ class Race:
 
 
 @frozen
-class Disconnect:
-    """Close the connections to all nodes but `keep`, except those with an open stream."""
-
-    keep: Collection[str]
-
-
-@frozen
 class Callback:
     """Call a function of the caller. It may take long, and use the client itself."""
 
@@ -116,9 +106,10 @@ class Event:
     response: Message | None = field(default=None, repr=False)
     error: QkmsError | None = None
     endpoint: str = ""
+    trailers: Iterable[tuple[str, Any]] = ()
 
 
-Step: TypeAlias = Send | Pause | AwaitSlot | OpenStream | Receive | Race | Disconnect | Callback | Offer
+Step: TypeAlias = Send | Pause | AwaitSlot | OpenStream | Receive | Race | Callback | Offer
 
 T = TypeVar("T")
 Flow = Generator[Step, Event, T]

@@ -112,8 +112,8 @@ class RevisionToken:
         self._revision = revision
         self.history = 0
         """The newest history in any response: its first revision."""
-        self.current: set[str] | None = None
-        """The nodes that have responded since the client saw that history begin; None if it did not."""
+        self.has_seen_restore = False
+        """Whether the client has seen a history begin, so that nodes of the earlier one may still run."""
 
     @property
     def revision(self) -> int:

@@ -50,6 +50,7 @@ from qkms_client.transport.failures import status
 from qkms_client.transport.identity import credentials
 from qkms_client.transport.members.directory import Directory
 from qkms_client.transport.members.member_file import MemberFile
+from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
 from qkms_client.types import names
 from qkms_client.types.access import AuditAnchor, AuditHeads, AuditKey
@@ -196,7 +197,7 @@ MEMBERS_JSON = b"""{"profile": {"node-1": "127.0.0.1:2"}, "members": {"node-2": 
 
 def _load_member_file() -> None:
     endpoints = {"node-1": "127.0.0.1:2"}
-    MemberFile(PROFILES / "members", Directory(endpoints, Router(endpoints), random.Random(1)))
+    MemberFile(PROFILES / "members", Directory(Router(Nodes(endpoints)), random.Random(1)))
 
 
 def _named() -> None:

@@ -18,7 +18,7 @@ from qkms.crypto.wrapping import Method, wrap
 from qkms_client import Client, DeclaredTopology, QkmsError, RootPolicy, Rule, Site, load_profile
 from qkms_client.cli.main import main
 from qkms_client.cli.output import plain
-from qkms_client.transport.channels import crypto_channels
+from qkms_client.transport import sender
 from qkms_client.types.certificates import CertificateSelector
 from qkms_client.types.invitation import Invitation
 
@@ -202,9 +202,9 @@ def _drop_secret(result):
 
 
 def run_calls(is_first):
-    crypto_channels.MIN_RESPONSES = 1 if sys.argv[3] == "crypto" else sys.maxsize
+    sender.MIN_RESPONSES = 1 if sys.argv[3] == "crypto" else sys.maxsize
     with Client(load_profile()) as kms:
-        while sys.argv[3] == "crypto" and not kms._connections.crypto.endpoints:
+        while sys.argv[3] == "crypto" and not any(node.crypto.channel for node in kms._rules.nodes):
             list(kms.list_keys())
         calls = list_calls(kms, is_first)
         result = None

@@ -175,7 +175,7 @@ def use_async_client():
 
 
 def encrypt_a_megabyte():
-    import_module("qkms_client.sync.runner").PROBE_S = 60  # on a busy machine the SDK would give up the port
+    import_module("qkms_client.transport.sender").PROBE_S = 60  # on a busy machine the SDK would give up the port
     profile = replace(load_profile(), endpoints={"node-1": os.environ["ADDRESS"]}, pin_endpoints=True)
     with Client(profile) as kms:
         key = create(kms)

@@ -19,9 +19,9 @@ async def connect(client: Client | AsyncClient) -> None:
         client._begin(asyncio.get_running_loop())  # otherwise the first call does, which drops the connections
     for endpoint in client.profile.endpoints:
         if isinstance(client, AsyncClient):
-            await (await client._channel(endpoint, patient(30))).channel_ready()
+            await (await client._drive(client._connect(endpoint, patient(30)))).channel_ready()
         else:
-            channel = await asyncio.to_thread(client._channel, endpoint, patient(30))
+            channel = await asyncio.to_thread(client._drive, client._connect(endpoint, patient(30)))
             await asyncio.to_thread(grpc.channel_ready_future(channel).result)
 
 
@@ -41,3 +41,9 @@ class Sdk:
     async def close(self) -> None:
         """Closes the client."""
         await self("close")
+
+
+def list_channels(client: Client | AsyncClient, port: str = "main") -> dict[str, Any]:
+    """The client's channels to this port, by node."""
+    ports = {node.name: getattr(node, port) for node in client._rules.nodes}
+    return {name: each.channel for name, each in ports.items() if each.channel is not None}

@@ -96,17 +96,18 @@ class Cluster:
         client._send_alone = self._respond
         return client
 
-    def _create_channel(self, address):
+    def _create_channel(self, address, _credentials, crypto):
         name = self._names[address]
         self.channels.append(Channel(name, self.nodes[name].enqueue(HANDSHAKE)))
         return self.channels[-1]
 
-    async def _probe(self, address, seconds, _node):
-        node = self.nodes[self._names[address]]
+    async def _probe(self, step):
+        node = self.nodes[self._names[step.address]]
         if not node.is_up:
             raise NotSent("connection refused")
-        if not await _ends_within(seconds, node.enqueue(HANDSHAKE)):
+        if not await _ends_within(step.timeout, node.enqueue(HANDSHAKE)):
             raise NotSent("timed out")
+        step.port.certificates = [step.address]
 
     async def _respond(self, channel, step):
         node = self.nodes[channel.name]
@@ -119,9 +120,9 @@ class Cluster:
             await asyncio.sleep(node.delay_s)
 
         if not node.is_up:
-            return Event(time.monotonic(), error=NotSent("connection refused")), ()
+            return Event(time.monotonic(), error=NotSent("connection refused"))
         if not await _ends_within(step.timeout, pass_queues()):
-            return Event(time.monotonic(), error=errors.DeadlineExceeded("no response in time")), ()
+            return Event(time.monotonic(), error=errors.DeadlineExceeded("no response in time"))
         header = {"node_id": channel.name, "revision": 1, "leader_known": True}
         response = step.method.response(header=header | {"endpoints_hash": hash_endpoints(self.addresses)})
         if isinstance(response, cluster_pb2.ListEndpointsResponse):
@@ -129,7 +130,7 @@ class Cluster:
                 response.endpoints.add(
                     node_id=name, address=address, holds_root=True, joined=True, site="west", site_declared=True
                 )
-        return Event(time.monotonic(), response), ()
+        return Event(time.monotonic(), response)
 
 
 async def _ends_within(seconds, work):

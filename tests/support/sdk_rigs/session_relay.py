@@ -28,6 +28,7 @@ from qkms_client.profile import Profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport.calls.call import Rules
 from qkms_client.transport.flow import Callback, Event, Flow, Pause, Send
+from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
 from qkms_client.transport.methods import RevisionToken
 
@@ -185,7 +186,7 @@ def profile(service: str, ca: str = "cluster") -> Profile:
 
 
 def rules() -> Rules:
-    router = Router(["node-1", "node-2", "node-3"])
+    router = Router(Nodes(dict.fromkeys(["node-1", "node-2", "node-3"], "host:1")))
     return Rules(router, RevisionToken(), random.Random(1), timeout=10.0, attempt_timeout=2.0)
 
 

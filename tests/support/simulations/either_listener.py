@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from qkms_client.transport.channels import crypto_channels
+from qkms_client.transport import sender
 from qkms_node.api.pipeline import Pipeline
 
 
@@ -12,11 +12,11 @@ from qkms_node.api.pipeline import Pipeline
 def listener(request, monkeypatch):
     """Steers every AsyncClient, and fails the test unless all such calls have arrived at that listener."""
     if request.param == "crypto":
-        monkeypatch.setattr(crypto_channels, "CROWD", 0)
-        monkeypatch.setattr(crypto_channels, "FIRST_RETRY_S", 0)
+        monkeypatch.setattr(sender, "CROWD", 0)
+        monkeypatch.setattr(sender, "RETRY_S", (0, 300))
     else:
-        monkeypatch.setattr(crypto_channels, "CROWD", inf)
-        monkeypatch.setattr(crypto_channels, "MIN_RESPONSES", inf)
+        monkeypatch.setattr(sender, "CROWD", inf)
+        monkeypatch.setattr(sender, "MIN_RESPONSES", inf)
     used = set()
     submit = Pipeline.submit
 

@@ -20,7 +20,7 @@ from qkms.pki.development import Identity
 from qkms_client import AsyncClient, RateLimit, Rule, batch, load_profile
 from qkms_client.errors import QkmsError
 from qkms_client.flows import batch as flows
-from qkms_client.transport.flow import Disconnect, Pause, Send
+from qkms_client.transport.flow import Pause, Receive, Send
 from qkms_dev.cluster.waits import patient
 from qkms_node.config import sections
 from sdk_rigs.either_client import Sdk
@@ -180,7 +180,7 @@ async def test_every_runner_raises_at_a_step_that_it_does_not_know(sdk):
         yield Pause(0)
         yield step
 
-    with pytest.raises(TypeError, match="cannot perform the step Disconnect"):
-        await sdk("_run", flows.run([flow(Disconnect(()))]))
+    with pytest.raises(TypeError, match="cannot perform the step Receive"):
+        await sdk("_run", flows.run([flow(Receive())]))
     with pytest.raises(AssertionError, match="a new step"):
         await sdk("_run", flow("a new step"))

@@ -53,7 +53,7 @@ from qkms_chaos.simulation.cluster.vendors import trust_vendors
 from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors, serve_encryptors
 from qkms_chaos.simulation.cluster.workload.workload import Workload
 from qkms_client import QkmsError
-from qkms_client.transport.channels import crypto_channels
+from qkms_client.transport import sender
 from qkms_node.config.node import Config
 
 AFTERMATH_S = 2.5
@@ -149,7 +149,7 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
 
     async def main() -> None:
         nonlocal recovered_in_s
-        runtime.patch(crypto_channels, "MIN_RESPONSES", 1)  # a client makes only a few changes in a run
+        runtime.patch(sender, "MIN_RESPONSES", 1)  # a client makes only a few changes in a run
         try:
             async with asyncio.timeout(LONGEST_S):
                 recovered_in_s = await _simulate(Cluster(runtime, plan, configure), episodes, stack)

@@ -12,7 +12,6 @@ or so. Otherwise a whole fleet would measure them just when they are busiest.
 """
 
 import logging
-from dataclasses import dataclass
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import DeadlineExceeded, PermissionDenied, QkmsError
@@ -20,8 +19,9 @@ from qkms_client.transport.calls.call import Rules, fetch_endpoints
 from qkms_client.transport.calls.responders import ask
 from qkms_client.transport.failures.status import UNAUTHENTICATED, CertificateUnusable, Rejected
 from qkms_client.transport.failures.upgrades import is_unimplemented
-from qkms_client.transport.flow import Disconnect, Flow, Pause, Send
+from qkms_client.transport.flow import Flow, Pause, Send
 from qkms_client.transport.members.directory import Directory
+from qkms_client.transport.members.node import Measurement, Node
 from qkms_client.transport.methods import method_of
 
 log = logging.getLogger(__name__)
@@ -41,18 +41,6 @@ MEASURE_AGAIN_S = (60.0, 3_600.0)
 RETRY_S = (2.0, 300.0)
 """The first and the longest interval between measurements of a node that does not respond."""
 
-UNUSED_S = 60.0
-"""A connection without calls for this time is closed."""
-
-
-@dataclass
-class _Measurement:
-    address: str
-    ended_at: float = float("-inf")
-    due_at: float = float("-inf")
-    repeats: int = 0
-    round_trip: float | None = None
-
 
 class Follower:
     """Decides what is due. Run `follow` every TICK_S."""
@@ -64,7 +52,6 @@ class Follower:
         self._state = (0, False)
         self._hurried = 0
         self._is_too_busy = False
-        self._measurements: dict[str, _Measurement] = {}
         self._history = self._failed_polls = 0
 
     def forget_denial(self) -> None:
@@ -77,7 +64,8 @@ class Follower:
         now = (yield Pause(0)).time
         if self._history != rules.token.history:
             self._history = rules.token.history
-            self._measurements = {}
+            for node in rules.nodes:
+                node.measurement = Measurement()
             self._poll_at = min(self._poll_at, now + rules.spread.uniform(0, SOON_S))
             self.forget_denial()
         if now < self._denied_until:
@@ -93,7 +81,6 @@ class Follower:
             log.info("this client cannot follow the cluster's members, and keeps its nodes: %s", error.message)
             may_pass = rules.login and (UNAUTHENTICATED in error.metadata or not rules.login.is_valid(now))
             self._denied_until = now + (POLL_S if may_pass else DENIED_S)
-        yield Disconnect(self._rules.router.list_used(now - max(UNUSED_S, self._rules.timeout)))
 
     def _poll(self, now: float) -> Flow[bool]:
         """Asks for the members if it is time. Returns whether no node in use named them."""
@@ -131,26 +118,19 @@ class Follower:
 
         A client that `is_lost` looks at those that get no calls, and leaves the others alone for a while.
         """
-        known = self._measurements
-        addresses = self._directory.addresses
-        self._measurements = {
-            name: known[name]
-            if name in known and known[name].address == addresses[name]
-            else _Measurement(addresses[name])
-            for name in self._directory.list_probed()
-        }
         if is_lost:
             self._calm_at = now + self._rules.spread.uniform(POLL_S, 3 * POLL_S)
 
-        def is_due(name: str, last: _Measurement) -> bool:
-            if name in self._rules.router.endpoints:
+        def is_due(node: Node) -> bool:
+            last = node.measurement
+            if node.name in self._rules.router.endpoints:
                 return now >= max(last.due_at, self._calm_at)
             return now >= last.due_at or (is_lost and now >= last.ended_at + SOON_S)
 
-        due = [name for name, last in self._measurements.items() if is_due(name, last)]
-        for name in due:
-            last = self._measurements[name]
-            seconds = yield from self._measure(name)
+        due = [node for name in self._directory.list_probed() if is_due(node := self._rules.nodes[name])]
+        for node in due:
+            last = node.measurement
+            seconds = yield from self._measure(node.name)
             last.repeats = last.repeats + 1 if (seconds is None) == (last.round_trip is None) else 0
             first, longest = RETRY_S if seconds is None else MEASURE_AGAIN_S
             last.due_at = now + min(longest, first * 4 ** min(last.repeats, 8)) * self._rules.spread.uniform(
@@ -158,7 +138,7 @@ class Follower:
             )
             if seconds is not None:
                 # A single measurement may have met a busy moment.
-                self._directory.record_round_trip(name, min(seconds, last.round_trip or seconds))
+                node.round_trip = min(seconds, last.round_trip or seconds)
             last.ended_at = (yield Pause(0)).time
             last.round_trip = seconds
         if due:

@@ -61,31 +61,57 @@ class Slot:
         self.wake = wake
 
 
-class Window:
-    """The running and the waiting calls of one kind."""
+class Pace:
+    """Judges from the unqueued calls of one kind whether the cluster itself is slow."""
 
     def __init__(self) -> None:
         self.is_slow = False
         self.startup_s: float | None = None
         """How long the client took to start the burst. That time makes its first attempts look slow."""
+        self.last_quick_place = 1.0
+        self.unqueued_s = 0.0
+        self._quickest_s = inf
+
+    def begin_burst(self) -> None:
+        """Forgets the last burst, because the cluster may have changed since."""
+        self._quickest_s = inf
+        self.startup_s = None
+
+    def record(self, place: float, seconds: float, allowed: float, result: Verdict | None) -> bool:
+        """Records an attempt, whose `result` is None if it was served. Returns whether all calls are slow."""
+        slow_s = allowed * SLOW_SHARE
+        is_sample = place <= self.last_quick_place and result is not Verdict.NOT_APPLIED
+        if is_sample:
+            self.unqueued_s = max(self.unqueued_s, seconds)
+        if result in (None, Verdict.REFUSED):
+            self._quickest_s = min(self._quickest_s, seconds)
+            if seconds < slow_s / 3 and place < inf:
+                self.last_quick_place = max(self.last_quick_place, place)
+            self.unqueued_s = min(self.unqueued_s, MAX_SPREAD * seconds)
+        self.is_slow = self.unqueued_s >= slow_s
+        # At a busy node, later calls can overtake the first ones, so those alone prove nothing.
+        return is_sample and min(seconds, self._quickest_s) - (self.startup_s or 0.0) >= slow_s
+
+
+class Window:
+    """The running and the waiting calls of one kind."""
+
+    def __init__(self) -> None:
+        self.pace = Pace()
         self._size = float(FIRST_SLOTS)
         self._running = 0
         self._waiting: list[tuple[float, int, Slot]] = []
         self._numbers = count()
-        self._last_quick_place = 1.0
-        self._unqueued_s = 0.0
         self._longest_s = 0.0
-        self._quickest_s = inf
         self._failure: QkmsError | None = None
 
     def request(self, deadline: float) -> Slot:
         """Returns a slot, which is granted now or later. The caller must release it in either case."""
         slot = Slot(self, self._running if self._running < self._size and not self._waiting else inf)
-        if slot.place <= self._last_quick_place:  # the cluster may have changed since the last burst
-            self._size = max(FIRST_SLOTS, self._last_quick_place + 1)
+        if slot.place <= self.pace.last_quick_place:
+            self.pace.begin_burst()
+            self._size = max(FIRST_SLOTS, self.pace.last_quick_place + 1)
             self._longest_s = 0.0
-            self._quickest_s = inf
-            self.startup_s = None
         heappush(self._waiting, (deadline, next(self._numbers), slot))
         self._grant()
         return slot
@@ -99,31 +125,22 @@ class Window:
 
     def record(self, slot: Slot, seconds: float, allowed: float, error: QkmsError | None) -> None:
         """Adapts the window to an attempt that took `seconds` of its call's `allowed`, and to how it ended."""
-        slow_s = allowed * SLOW_SHARE
-        is_outage = error is not None and verdict(error) is Verdict.NOT_APPLIED
-        is_sample = slot.place <= self._last_quick_place and not is_outage
-        if is_sample:
-            self._unqueued_s = max(self._unqueued_s, seconds)
-        if error is None or verdict(error) is Verdict.REFUSED:
+        result = None if error is None else verdict(error)
+        are_all_slow = self.pace.record(slot.place, seconds, allowed, result)
+        if result in (None, Verdict.REFUSED):
             self._failure = None
-            self._quickest_s = min(self._quickest_s, seconds)
-            if seconds < slow_s / 3 and slot.place < inf:
-                self._last_quick_place = max(self._last_quick_place, slot.place)
-            self._unqueued_s = min(self._unqueued_s, MAX_SPREAD * seconds)
             self._longest_s = max(seconds, DECAY * self._longest_s)
-            target_s = max(TARGET_S, 2 * self._unqueued_s)
+            target_s = max(TARGET_S, 2 * self.pace.unqueued_s)
             # The responses of one round trip together scale the window to the target, but at most double it.
             change = target_s / max(seconds, target_s / 2) - 1
         else:
             self._failure = copy(error)  # without its traceback, which would keep the request in memory
-            change = -1 if is_outage or seconds > TARGET_S else 0  # a hasty failover proves no queue
-        self.is_slow = self._unqueued_s >= slow_s
+            # A hasty failover proves no queue.
+            change = -1 if result is Verdict.NOT_APPLIED or seconds > TARGET_S else 0
         if change < 0 or self._waiting:
-            self._size = max(FIRST_SLOTS if self.is_slow else MIN_SLOTS, self._size + change)
+            self._size = max(FIRST_SLOTS if self.pace.is_slow else MIN_SLOTS, self._size + change)
         calls = self._running + len(self._waiting)
-        # At a busy node, later calls can overtake the first ones, so those alone prove nothing.
-        are_all_slow = min(seconds, self._quickest_s) - (self.startup_s or 0.0) >= slow_s
-        if is_sample and are_all_slow and calls <= MAX_SLOW_BURST:
+        if are_all_slow and calls <= MAX_SLOW_BURST:
             self._size = max(self._size, calls)
             self._grant()
 

@@ -4,16 +4,16 @@ Between a client and a node there is only TLS, so such a call stays in the site.
 there has kept failing, and never if the profile forbids that. A node that is slow or busy has not failed.
 
 The site is the profile's `site`, which the cluster must have declared, because a discovered name can change.
-Otherwise it is the one site of all the profile's nodes, apart from witnesses. Names are those of `directory`.
+Otherwise it is the one site of all the profile's nodes, apart from witnesses. Names are those of `node`.
 """
 
 import logging
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 
 from qkms.endpoints import LEFT_SITE
 from qkms_client.transport.flow import Metadata
 from qkms_client.transport.members.endpoint import Endpoint
+from qkms_client.transport.members.node import Nodes, Outage
 
 log = logging.getLogger(__name__)
 
@@ -29,30 +29,20 @@ UNKNOWN_SITE = "unknown"
 """The site of a client whose nodes were all removed before it had learned where they were."""
 
 
-@dataclass
-class _Outage:
-    since: float
-    retry_at: float = 0.0
-    is_lasting: bool = False
-
-
 class Home:
     """Keeps track of the client's site, and of the nodes in it. Not thread-safe.
 
-    The arguments are the profile's `endpoints`, `site` and `leave_site`.
+    `site` and `may_leave` are the profile's `site` and `leave_site`.
     """
 
-    def __init__(self, configured: Mapping[str, str], site: str = "", *, may_leave: bool = True) -> None:
-        self._configured = configured
+    def __init__(self, nodes: Nodes, site: str = "", *, may_leave: bool = True) -> None:
+        self._nodes = nodes
         self._is_named = bool(site)
         self.may_leave = may_leave
         self.site = site
         """Empty if the client has none, or does not know it yet."""
         self._members: dict[str, Endpoint] = {}
         self._revision = 0
-        self._responders: dict[str, str] = {}
-        self._asked: set[str] = set()
-        self._outages: dict[str, _Outage] = {}
         self._lookup_at = float("-inf")
         self._has_left = self._is_blind = False
         self._has_found_own_node = False
@@ -64,7 +54,7 @@ class Home:
 
     def contains(self, name: str) -> bool:
         """Whether the node under a name is known to be in the site."""
-        if not self._is_named and len(self._configured) == 1 and name in self._configured:
+        if not self._is_named and len(self._nodes.listed) == 1 and name in self._nodes.listed:
             return True
         member = self._find(name)
         if member is None or not self.site or member.site != self.site:
@@ -78,11 +68,13 @@ class Home:
         it.
         """
         member = self._find(name)
-        return self.may_leave and not self._is_named and name in self._configured and not (member and member.site)
+        return (
+            self.may_leave and not self._is_named and name in self._nodes.listed and not (member and member.site)
+        )
 
     def must_ask(self, name: str) -> bool:
         """Whether the node under a name must say who and where it is before it gets a secret."""
-        return (self._is_named or not self.may_leave) and name not in self._asked
+        return (self._is_named or not self.may_leave) and not self._nodes[name].has_named_site
 
     def select(self, names: Iterable[str], now: float) -> list[str]:
         """Returns those of `names` that may get a secret: the ones in the site, or yet to be asked for theirs.
@@ -109,7 +101,7 @@ class Home:
 
     def start_call(self, name: str, now: float) -> Metadata:
         """Records that a secret is about to go to a node. Returns metadata if that is in another site."""
-        if (outage := self._outages.get(name)) and outage.is_lasting and now >= outage.retry_at:
+        if (outage := self._nodes[name].outage) and outage.is_lasting and now >= outage.retry_at:
             outage.retry_at = now + RETURN_S[0]  # the other calls wait for the result of this one
         if not self.site or self.contains(name):
             return ()
@@ -132,29 +124,25 @@ class Home:
 
     def record_service(self, name: str) -> None:
         """Records that a node is working: it has served or refused a call with a secret, or was only too busy."""
-        self._outages.pop(name, None)
+        self._nodes[name].outage = None
         if self._has_left and self.contains(name):
             self._has_left = False
             log.info("%s serves, so secrets stay in the site %s again", name, self.site)
 
     def record_failure(self, name: str, begun: float, now: float) -> None:
         """Records that a node did not serve a call with a secret, which began at `begun`."""
-        outage = self._outages.get(name)
+        outage = self._nodes[name].outage
         if outage is None or (not outage.is_lasting and begun > outage.retry_at):
-            outage = self._outages[name] = _Outage(begun)
+            outage = self._nodes[name].outage = Outage(begun)
         outage.is_lasting = now - outage.since >= LEAVE_AFTER_S
         outage.retry_at = now + min(max(RETURN_S[0], RETURN_FACTOR * (now - begun)), RETURN_S[1])
         if not self.may_leave:
-            self._asked.discard(name)  # another node may take its address
-
-    def record_asked(self, name: str) -> None:
-        """Records that the node under a name has been asked for its site, so that it is not asked again."""
-        self._asked.add(name)
+            self._nodes[name].has_named_site = False  # another node may take its address
 
     def record_responder(self, name: str, node: str) -> None:
         """Records which node responds under a name."""
-        if node and self._responders.get(name) != node:
-            self._responders[name] = node
+        if node and self._nodes[name].responder != node:
+            self._nodes[name].responder = node
             self._infer_site()
 
     def record_members(self, members: Mapping[str, Endpoint], revision: int) -> None:
@@ -205,14 +193,14 @@ class Home:
         return self.must_ask(name) and self._find(name) is None
 
     def _is_down(self, name: str, now: float) -> bool:
-        outage = self._outages.get(name)
+        outage = self._nodes[name].outage
         return outage is not None and outage.is_lasting and now < outage.retry_at
 
     def _find(self, name: str) -> Endpoint | None:
-        node = self._responders.get(name, name)
-        if node in self._members or name in self._responders:
-            return self._members.get(node)
-        return next((one for one in self._members.values() if one.address == self._configured.get(name)), None)
+        responder = self._nodes[name].responder
+        if responder or name in self._members:
+            return self._members.get(responder or name)
+        return next((one for one in self._members.values() if one.address == self._nodes.listed.get(name)), None)
 
     def _infer_site(self) -> None:
         """Sets the site to the one that all the profile's nodes share, unless the profile names a site.
@@ -222,7 +210,7 @@ class Home:
         """
         if self._is_named:
             return
-        members = list(map(self._find, self._configured))
+        members = list(map(self._find, self._nodes.listed))
         self._has_found_own_node |= any(members)
         if self.site == UNKNOWN_SITE and any(members):
             self.site = ""
@@ -239,5 +227,5 @@ class Home:
 
         Every member may then be in another site, so the client must announce its calls as a failover.
         """
-        has_responded = not self._responders.keys().isdisjoint(self._configured)
+        has_responded = any(node.responder and node.is_listed for node in self._nodes)
         return has_responded and not self._has_found_own_node and bool(self.list_sites())

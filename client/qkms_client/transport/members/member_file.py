@@ -20,6 +20,7 @@ from qkms_client.profile_values import is_address, is_site
 from qkms_client.transport.members.directory import Directory
 from qkms_client.transport.members.endpoint import Endpoint
 from qkms_client.transport.members.home import Home
+from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
 
 log = logging.getLogger(__name__)
@@ -44,10 +45,7 @@ class MemberFile:
             pass
         except (OSError, ValueError, RecursionError) as error:
             log.info("%s is ignored: %s", path, error)
-        self._saved = directory.hash
-        self._saved_id = directory.cluster_id
-        self._saved_enrolment = _list_enrolment(directory)
-        self._saved_sites = _dump_sites(directory.home)
+        self._saved = dump_members(directory)
 
     @property
     def is_writable(self) -> bool:
@@ -60,21 +58,18 @@ class MemberFile:
         An enrolment listener or a site may be learned later than its member, and is added then.
         """
         directory = self._directory
-        enrolment = _list_enrolment(self._directory)
+        content = dump_members(directory)
+        changed = {field for field, value in content.items() if self._saved[field] != value}
         is_needed = directory.hash != hash_endpoints(directory.configured)
-        sites = _dump_sites(directory.home)
-        if (
-            self._saved == directory.hash
-            and self._saved_id in ("", directory.cluster_id)
-            and (self._saved_enrolment == enrolment or not (is_needed and self._logs_in))
-            and (self._saved_sites == sites or not is_needed)
+        if not (
+            "hash" in changed
+            or ("cluster_id" in changed and self._saved["cluster_id"])
+            or (is_needed and self._logs_in and "enrolment" in changed)
+            or (is_needed and changed & {"site", "sites", "declared"})
         ):
             return None
-        self._saved_sites = sites
-        self._saved = directory.hash
-        self._saved_id = directory.cluster_id
-        self._saved_enrolment = enrolment
-        return json.dumps(dump_members(directory), indent=2).encode() + b"\n"
+        self._saved = content
+        return json.dumps(content, indent=2).encode() + b"\n"
 
     def write(self, content: bytes) -> None:
         """Replaces the file, or logs why not."""
@@ -95,14 +90,15 @@ def list_remembered(profile: Profile) -> Mapping[str, str]:
     profiles.
     """
     path = None if profile.pin_endpoints else profile.find_members_file()
-    home = Home(profile.endpoints, profile.site, may_leave=profile.leave_site)
-    directory = Directory(profile.endpoints, Router(profile.endpoints), random.Random(), home)  # noqa: S311
+    known = Nodes(profile.endpoints)
+    home = Home(known, profile.site, may_leave=profile.leave_site)
+    directory = Directory(Router(known), random.Random(), home)  # noqa: S311
     if path is not None:
         MemberFile(path, directory)
     if profile.endpoints.keys() <= set(directory.list_nodes()):
         return profile.endpoints
     nodes = directory.list_nodes(witnesses=False)
-    return {node: directory.addresses[node] for node in list(filter(home.contains, nodes)) or nodes}
+    return {node: known.addresses[node] for node in list(filter(home.contains, nodes)) or nodes}
 
 
 def dump_members(directory: Directory) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from qkms_client.flows.restore import PART_BYTES
 from qkms_client.testing import MemoryServer
 from qkms_client.transport.calls.call import Rules, call
 from qkms_client.transport.flow import Event, Pause
+from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
 from qkms_client.transport.methods import RevisionToken
 from qkms_node.frontends import messages
@@ -45,7 +46,13 @@ def test_the_limits_match_the_nodes() -> None:
     ],
 )
 def test_nothing_is_sent(request_: Message, field: str, limit: int) -> None:
-    rules = Rules(Router(["node-1"]), RevisionToken(), random.Random(1), timeout=1, attempt_timeout=1)
+    rules = Rules(
+        Router(Nodes(dict.fromkeys(["node-1"], "host:1"))),
+        RevisionToken(),
+        random.Random(1),
+        timeout=1,
+        attempt_timeout=1,
+    )
     flow = call(rules, request_, Message)
     assert next(flow) == Pause(0)
     with pytest.raises((e.PlaintextTooLarge, e.InvalidField)) as refused:

@@ -12,6 +12,7 @@ from qkms_client.flows.watch import MAX_LAG, WatchState
 from qkms_client.transport.calls.call import Rules
 from qkms_client.transport.failures.status import NotSent
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
+from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
 from qkms_client.transport.methods import RevisionToken
 from qkms_client.types import KeyEvent
@@ -25,7 +26,13 @@ class Stage:
     away: tuple[str, ...] = ()
 
     def __init__(self, answers: Sequence[pb.WatchKeysResponse | e.QkmsError], takes: float = 0.1) -> None:
-        self.rules = Rules(Router(NODES), RevisionToken(), random.Random(1), timeout=10.0, attempt_timeout=2.0)
+        self.rules = Rules(
+            Router(Nodes(dict.fromkeys(NODES, "host:1"))),
+            RevisionToken(),
+            random.Random(1),
+            timeout=10.0,
+            attempt_timeout=2.0,
+        )
         self.now = 50.0
         self.opened: list[tuple[str, str]] = []
         self._answers = iter(answers)

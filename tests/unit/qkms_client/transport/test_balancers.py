@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from itertools import cycle
@@ -118,12 +119,23 @@ async def test_a_node_that_was_down_costs_one_check(cluster, kind, checks):
 
 async def test_grpc_never_gets_an_empty_root(cluster):
     """It would trust the public CAs instead."""
-    profile = cluster.profile()
-    address = cluster.endpoints["node-1"]
-    own = credentials.Credentials(profile)
-    await asyncio.to_thread(own.probe, address, 10)
-    own.current(address)
-    profile.ca.write_bytes(profile.ca.read_bytes() + b"\n")
-    assert own.renewed(0)
     with pytest.raises(errors.Unavailable, match="certificates changed"):
-        own.current(address)
+        credentials.Credentials(cluster.profile()).trust([])
+
+
+async def test_a_check_under_an_earlier_ca_opens_no_channel(cluster, kind, checks, monkeypatch):
+    monkeypatch.setattr(credentials, "CHECK_INTERVAL_S", 0)
+    profile = replace(cluster.profile(), endpoints={"node-1": cluster.endpoints["node-1"]})
+    sdk = Sdk(profile, kind)
+    check = credentials.node_certificate
+
+    def change_the_ca_once(*arguments, **options):
+        if not checks:
+            profile.ca.write_bytes(profile.ca.read_bytes() + b"\n")
+            sdk.client._look_for_changes(time.monotonic())
+        return check(*arguments, **options)
+
+    monkeypatch.setattr(credentials, "node_certificate", change_the_ca_once)
+    await sdk("get_key", "payments")
+    await sdk.close()
+    assert len(checks) == 2

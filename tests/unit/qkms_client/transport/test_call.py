@@ -18,6 +18,7 @@ from qkms_client.transport.calls.call import Rules, call
 from qkms_client.transport.calls.latency import FAILOVER_FACTOR, MIN_FAILOVER_S
 from qkms_client.transport.failures.status import NotSent, Rejected
 from qkms_client.transport.flow import Event, Flow, Pause, Send
+from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import FIRST_BACKOFF_S, Router
 from qkms_client.transport.methods import RevisionToken
 
@@ -36,7 +37,13 @@ class Stage:
     """Performs the steps of a flow. `attempts` records the node and request of each attempt."""
 
     def __init__(self) -> None:
-        self.rules = Rules(Router(NODES), RevisionToken(), random.Random(1), timeout=10.0, attempt_timeout=2.0)
+        self.rules = Rules(
+            Router(Nodes(dict.fromkeys(NODES, "host:1"))),
+            RevisionToken(),
+            random.Random(1),
+            timeout=10.0,
+            attempt_timeout=2.0,
+        )
         self.now = 100.0
         self.attempts: list[tuple[str, bytes]] = []
         self.timeouts: list[float] = []

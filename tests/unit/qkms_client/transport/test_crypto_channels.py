@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -11,14 +12,16 @@ from typing import Any
 import pytest
 
 from one_node.local_node import LocalNode, create_key, local_node
-from qkms.batchable import CRYPTO_GROUP, CRYPTO_PORT
 from qkms.fs.atomic import replace_durably
 from qkms.v1 import crypto_pb2
-from qkms_client import batch, errors
-from qkms_client.transport.channels import crypto_channels
-from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES, CryptoChannels
+from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.pki import issue
+from qkms_client import AsyncClient, Profile, batch, errors
+from qkms_client.transport import sender
 from qkms_client.transport.flow import Event, Send
+from qkms_client.transport.members.node import Port
 from qkms_client.transport.methods import method_of
+from qkms_client.transport.sender import MIN_RESPONSES
 from qkms_dev.cluster.waits import patient
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.http2.calls import CryptoCalls
@@ -32,8 +35,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 @pytest.fixture
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[LocalNode]:
-    for runner in ("aio", "sync"):
-        monkeypatch.setattr(f"qkms_client.{runner}.runner.PROBE_S", patient(5))
+    monkeypatch.setattr(sender, "PROBE_S", patient(5))
     async with a_node(tmp_path) as made:
         yield made
 
@@ -93,18 +95,11 @@ async def test_calls_return_when_it_is_gone(node: LocalNode, kind: str, there: l
     await kms.close()
 
 
-def test_a_port_that_has_worked_is_soon_tried_again_and_a_blocked_one_ever_more_rarely(monkeypatch):
-    request = crypto_pb2.EncryptRequest()
-    step = Send("node-1", method_of(request, crypto_pb2.EncryptResponse), request, 3)
-    channels = CryptoChannels()
-
-    def is_tried(second):
-        monkeypatch.setattr(crypto_channels, "time", SimpleNamespace(monotonic=lambda: second))
-        return channels.wanted(step, ((CRYPTO_PORT, "9202"), CRYPTO_GROUP))
-
-    assert list(filter(is_tried, range(1 - MIN_RESPONSES, 771))) == [0, 2, 10, 42, 170, 470, 770]
-    channels.opened("node-1", object())
-    channels.remove(["node-1"])  # after a timeout
+def test_a_port_that_has_worked_is_soon_tried_again_and_a_blocked_one_ever_more_rarely():
+    port = Port()
+    is_tried = partial(sender.start_try, port)
+    assert list(filter(is_tried, range(771))) == [0, 2, 10, 42, 170, 470, 770]
+    sender.reset_tries(port, 770)
     assert list(filter(is_tried, range(771, 800))) == [772, 780]
 
 
@@ -188,7 +183,7 @@ async def test_a_change_that_is_cut_has_one_effect_and_is_never_denied(node, kin
         (pipeline._delivery, "add"),
         (Connection, "respond"),
     ]
-    monkeypatch.setattr(crypto_channels, "FIRST_RETRY_S", 0)
+    monkeypatch.setattr(sender, "RETRY_S", (0, 300))
     kms = Sdk(replace(node.profile(), pin_endpoints=True), kind)
 
     def deny(*_):
@@ -222,13 +217,26 @@ async def test_a_change_that_is_cut_has_one_effect_and_is_never_denied(node, kin
     await kms.close()
 
 
-def test_a_timeout_ends_only_a_silent_channel_and_never_its_successor():
+def test_a_timeout_ends_only_a_silent_channel_and_never_its_successor(monkeypatch):
     request = crypto_pb2.EncryptRequest()
     step = Send("node-1", method_of(request, crypto_pb2.EncryptResponse), request, 3)
     timeout = Event(9, error=errors.DeadlineExceeded("late"))
-    channels = CryptoChannels()
-    channels.opened("node-1", current := object())
-    assert not channels.record(step, current, Event(5), begun=4)
-    assert not channels.record(step, current, timeout, begun=4)
-    assert channels.record(step, current, timeout, begun=6)
-    assert not channels.record(step, object(), timeout, begun=6)
+    files = issue(OPERATOR)
+    client = AsyncClient(Profile({"node-1": "127.0.0.1:1"}, files.ca, files.certificate, files.private_key))
+    node = client._rules.nodes["node-1"]
+    node.offers["qkms.v1.CryptoService"] = MIN_RESPONSES
+
+    def is_ended(event, begun, successor=None):
+        monkeypatch.setattr(sender, "time", SimpleNamespace(monotonic=lambda: begun))
+        flow = client._try_crypto_port(node, step)
+        next(flow)
+        node.crypto.channel = successor or node.crypto.channel
+        with pytest.raises(StopIteration):
+            flow.send(event)
+        return node.crypto.channel is None
+
+    node.crypto.channel = object()
+    assert not is_ended(Event(5), begun=4)
+    assert not is_ended(timeout, begun=4)
+    assert not is_ended(timeout, begun=6, successor=object())
+    assert is_ended(timeout, begun=6)

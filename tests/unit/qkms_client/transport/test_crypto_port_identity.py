@@ -9,8 +9,8 @@ import pytest
 from networks.forwarding import forwarding
 from qkms.pki.development import Identity
 from qkms.v1 import key_pb2
-from qkms_client.transport.channels import crypto_channels
-from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES
+from qkms_client.transport import sender
+from qkms_client.transport.sender import MIN_RESPONSES
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk, connect
 from sdk_rigs.scripted_nodes import header
@@ -21,9 +21,8 @@ GET = "KeyService/GetKey"
 @pytest.fixture(autouse=True)
 def serve_reads(cluster, monkeypatch):
     cluster.on_all(GET, key_pb2.GetKeyRequest, lambda *_: key_pb2.GetKeyResponse(header=header(1)))
-    monkeypatch.setattr(crypto_channels, "FIRST_RETRY_S", 0)
-    for runner in ("aio", "sync"):
-        monkeypatch.setattr(f"qkms_client.{runner}.runner.PROBE_S", patient(5))
+    monkeypatch.setattr(sender, "RETRY_S", (0, 300))
+    monkeypatch.setattr(sender, "PROBE_S", patient(5))
 
 
 def port_of(cluster, node):

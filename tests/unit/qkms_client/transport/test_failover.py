@@ -13,7 +13,7 @@ from qkms.v1 import crypto_pb2, key_pb2
 from qkms_client import STALE_OK, AsyncClient, Client, Grade
 from qkms_client import errors as e
 from qkms_dev.cluster.waits import patient
-from sdk_rigs.either_client import Sdk, connect
+from sdk_rigs.either_client import Sdk, connect, list_channels
 from sdk_rigs.scripted_nodes import Drop, Refuse, ScriptedCluster, header
 
 CREATE = "KeyService/CreateKey"
@@ -226,7 +226,7 @@ async def test_a_call_connects_again_if_another_thread_has_closed_its_channel(cl
     cluster.on_all(GET, key_pb2.GetKeyRequest, lambda *_: got())
     with Client(cluster.profile()) as client:
         await connect(client)
-        for channel in client._connections.main.values():
+        for channel in list_channels(client).values():
             channel.close()
         assert (await asyncio.to_thread(client.get_key, "payments")).primary_version == 1
 

@@ -214,7 +214,7 @@ def test_changes_that_get_no_response_do_not_hold_up_encryptions():
         async def lose_changes(channel, step):
             if step.method.mutation:
                 await asyncio.sleep(step.timeout)
-                return Event(time.monotonic(), error=errors.DeadlineExceeded("no response in time")), ()
+                return Event(time.monotonic(), error=errors.DeadlineExceeded("no response in time"))
             return await respond(channel, step)
 
         client._send_alone = lose_changes

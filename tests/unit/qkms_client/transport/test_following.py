@@ -81,7 +81,7 @@ def advertised(cluster, monkeypatch):
         monkeypatch.setattr(f"qkms_client.{runner}.runner.TICK_S", 0.02)
     monkeypatch.setattr(following, "SOON_S", 0.05)
     monkeypatch.setattr("qkms_client.transport.client_state.CHECK_INTERVAL_S", 0.0)
-    monkeypatch.setattr("qkms_client.transport.client_state.LAST_CALL_S", patient(15))
+    monkeypatch.setattr("qkms_client.transport.dialler.LAST_CALL_S", patient(15))
     return Advertised(cluster)
 
 

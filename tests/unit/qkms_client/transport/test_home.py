@@ -11,6 +11,7 @@ from qkms_client.transport.members.directory import Directory
 from qkms_client.transport.members.endpoint import Endpoint
 from qkms_client.transport.members.home import Home
 from qkms_client.transport.members.member_file import MemberFile
+from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
 from qkms_client.transport.methods import method_of
 
@@ -23,7 +24,7 @@ def list_members(sites=SITES):
 
 def open_directory(*names):
     configured = {name: f"{name}:1" for name in names}
-    return Directory(configured, Router(configured), random.Random(0))
+    return Directory(Router(Nodes(configured)), random.Random(0))
 
 
 @pytest.mark.parametrize(
@@ -67,7 +68,7 @@ def test_the_list_of_an_older_node_does_not_erase_the_sites():
 
 
 def test_older_nodes_cause_one_warning_of_their_own_which_hides_no_later_failover(caplog):
-    home = Home({"west-1": "west-1:1"}, "west")
+    home = Home(Nodes({"west-1": "west-1:1"}), "west")
     home.record_members(list_members(dict.fromkeys(SITES)), 1)
     for _ in range(2):
         home.start_call("west-1", 0)
@@ -80,7 +81,7 @@ def test_older_nodes_cause_one_warning_of_their_own_which_hides_no_later_failove
 
 
 def test_a_name_is_where_the_node_is_that_responds():
-    home = Home({"west-1": "gateway:1"}, "west", may_leave=False)
+    home = Home(Nodes({"west-1": "gateway:1"}), "west", may_leave=False)
     home.record_members(list_members(), 1)
     home.record_responder("west-1", "east-1")
     assert home.select(["west-1"], 0) == []
@@ -103,7 +104,7 @@ def test_a_file_without_sites_gets_them_and_keeps_the_site_when_the_listed_node_
 
 
 def test_only_failures_that_last_make_a_client_leave_and_one_call_tries_to_return():
-    home = Home({}, "west")
+    home = Home(Nodes({"west-1": "west-1:1"}), "west")
     names = ["west-1", "east-1"]
     home.record_members(list_members(), 1)
     for time in (0, 100, 100.1):

@@ -10,12 +10,15 @@ import pytest
 
 from basics.eventually import eventually
 from one_node.local_node import local_node
+from qkms.batchable import CRYPTO_PORT
 from qkms_client.errors import DeadlineExceeded
-from qkms_client.transport.channels.connections import Connections
-from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES, CryptoChannels
+from qkms_client.transport import sender
+from qkms_client.transport.channels.connections import Connections, must_reconnect_after_cancel
 from qkms_client.transport.flow import Event
+from qkms_client.transport.members.node import Node
+from qkms_client.transport.sender import MIN_RESPONSES
 from qkms_dev.cluster.waits import patient
-from sdk_rigs.either_client import Sdk
+from sdk_rigs.either_client import Sdk, list_channels
 
 HOST = "127.0.0.1"
 
@@ -46,8 +49,7 @@ class Balancer:
 @pytest.fixture
 async def connect(tmp_path, kind, monkeypatch):
     """Yields a function that returns a balancer, its ports, and a client that has used both."""
-    for runner in ("aio", "sync"):
-        monkeypatch.setattr(f"qkms_client.{runner}.runner.PROBE_S", patient(5))
+    monkeypatch.setattr(sender, "PROBE_S", patient(5))
     async with AsyncExitStack() as stack:
 
         async def start():
@@ -58,8 +60,13 @@ async def connect(tmp_path, kind, monkeypatch):
             for server in servers:
                 stack.callback(server.close)
             main, crypto = (server.sockets[0].getsockname()[1] for server in servers)
-            wanted = CryptoChannels.wanted  # a real balancer has the node's port numbers, on another host
-            monkeypatch.setattr(CryptoChannels, "wanted", lambda *given: wanted(*given) and str(crypto))
+            take = sender.Sender._take_offer  # a real balancer has the node's port numbers, on another host
+
+            def take_forwarded(client, record, service, event, weight):
+                trailers = dict(iter(event.trailers)) | {CRYPTO_PORT: str(crypto)}
+                return take(client, record, service, replace(event, trailers=trailers.items()), weight)
+
+            monkeypatch.setattr(sender.Sender, "_take_offer", take_forwarded)
             kms = Sdk(replace(node.profile(), endpoints={"node-1": f"{HOST}:{main}"}, pin_endpoints=True), kind)
             stack.push_async_callback(kms.close)
             for _ in range(MIN_RESPONSES + 1):
@@ -76,7 +83,7 @@ async def test_one_timeout_replaces_both_connections(connect):
     balancer.forgotten.update(balancer.open)
     with pytest.raises(DeadlineExceeded):
         await kms("random_bytes", 8, timeout=0.2)
-    assert not kms.client._connections.main
+    assert not list_channels(kms.client)
     await kms("random_bytes", 8)
 
 
@@ -98,42 +105,48 @@ async def test_idle_connections_carry_pings(connect, monkeypatch):
 
 def test_only_the_first_timeout_at_a_silent_node_reconnects():
     connections = Connections()
+    node = Node("node")
     late = DeadlineExceeded("late")
-    assert not connections.is_silent("node", Event(2), begun=1)
-    assert not connections.is_silent("node", Event(4, error=late), begun=1)
-    assert connections.is_silent("node", Event(6, error=late), begun=3)
-    assert not connections.is_silent("node", Event(8, error=late), begun=5)
-    assert connections.is_silent("node", Event(10, error=late), begun=7)
+    assert not connections.must_reconnect(node, Event(2), begun=1)
+    assert not connections.must_reconnect(node, Event(4, error=late), begun=1)
+    assert connections.must_reconnect(node, Event(6, error=late), begun=3)
+    assert not connections.must_reconnect(node, Event(8, error=late), begun=5)
+    assert connections.must_reconnect(node, Event(10, error=late), begun=7)
 
 
 def test_a_node_that_stays_silent_gets_a_new_connection_only_twice_a_minute():
     connections = Connections()
+    node = Node("node")
 
     def times_out(begun):
-        return connections.is_silent("node", Event(begun + 3, error=DeadlineExceeded("late")), begun)
+        return connections.must_reconnect(node, Event(begun + 3, error=DeadlineExceeded("late")), begun)
 
     assert [begun for begun in range(0, 80, 4) if times_out(begun)] == [0, 4, 40, 76]
-    connections.is_silent("node", Event(80), begun=79)
+    connections.must_reconnect(node, Event(80), begun=79)
     assert times_out(81)
 
 
 def test_nodes_that_are_all_silent_share_those_connections():
     connections = Connections()
+    nodes = [Node(name) for name in "abc"]
 
     def times_out(begun):
-        return connections.is_silent(f"node-{begun % 3}", Event(begun + 3, error=DeadlineExceeded("late")), begun)
+        return connections.must_reconnect(
+            nodes[begun % 3], Event(begun + 3, error=DeadlineExceeded("late")), begun
+        )
 
     assert list(filter(times_out, range(0, 60, 4))) == [0, 4, 40]
 
 
 def test_cancelled_attempts_add_up_until_a_response():
     connections = Connections()
-    assert not connections.is_silent_after_cancel("node", 0, 2, limit_s=3)
-    connections.is_silent("node", Event(2.5), begun=2)
-    assert not connections.is_silent_after_cancel("node", 1, 5, limit_s=3)
-    assert not connections.is_silent_after_cancel("node", 4, 6, limit_s=3)
-    assert connections.is_silent_after_cancel("node", 5, 7, limit_s=3)
-    assert not connections.is_silent_after_cancel("node", 6, 10, limit_s=3)
+    node = Node("node")
+    assert not must_reconnect_after_cancel(node, 0, 2, limit_s=3)
+    connections.must_reconnect(node, Event(2.5), begun=2)
+    assert not must_reconnect_after_cancel(node, 1, 5, limit_s=3)
+    assert not must_reconnect_after_cancel(node, 4, 6, limit_s=3)
+    assert must_reconnect_after_cancel(node, 5, 7, limit_s=3)
+    assert not must_reconnect_after_cancel(node, 6, 10, limit_s=3)
 
 
 @pytest.mark.node
@@ -143,9 +156,9 @@ async def test_cancelled_calls_replace_both_connections(connect):
     balancer, _, kms = await connect()
     kms.client.profile = replace(kms.client.profile, attempt_timeout_s=0.2)
     balancer.forgotten.update(balancer.open)
-    old = kms.client._connections.main["node-1"]
+    old = list_channels(kms.client)["node-1"]
     for _ in range(3):
         with suppress(TimeoutError):
             await asyncio.wait_for(kms("random_bytes", 8), 0.1)
-    assert kms.client._connections.main.get("node-1") is not old
+    assert list_channels(kms.client).get("node-1") is not old
     await kms("random_bytes", 8)

@@ -7,13 +7,14 @@ from qkms_client.transport.identity.login_targets import list_targets
 from qkms_client.transport.members.directory import Directory
 from qkms_client.transport.members.endpoint import Endpoint, read_endpoints
 from qkms_client.transport.members.member_file import dump_members, load_members
+from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
 
 ENDPOINTS = {"old": "old:9201"}
 
 
 def learn(**members):
-    directory = Directory(ENDPOINTS, Router(ENDPOINTS), random.Random(1))
+    directory = Directory(Router(Nodes(ENDPOINTS)), random.Random(1))
     directory.record_members({"old": Endpoint("old:9201")}, 1, "test")
     directory.record_members(members, 5, "test")
     return directory
@@ -64,5 +65,5 @@ def test_listeners_are_collected_from_all_lists_and_remembered_until_a_member_mo
     announce("b", "b:8", 8)  # from a node that lags
     assert dump_members(directory)["enrolment"] == {"a": "a:7", "b": "b:8"}
     announce("a", "", 10, b="moved:1")
-    load_members(restarted := Directory(ENDPOINTS, Router(ENDPOINTS), random.Random(1)), dump_members(directory))
+    load_members(restarted := Directory(Router(Nodes(ENDPOINTS)), random.Random(1)), dump_members(directory))
     assert {node: one.enrol_address for node, one in restarted.members.items()} == {"a": "", "b": None}

@@ -4,18 +4,24 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import DEMOTED_S, FIRST_BACKOFF_S, MAX_BACKOFF_S, Router
 
 NODES = ("node-1", "node-2", "node-3")
 
 
 def router() -> Router:
-    return Router(NODES)
+    return Router(Nodes(dict.fromkeys(NODES, "host:1")))
 
 
-def test_a_router_needs_nodes() -> None:
-    with pytest.raises(ValueError, match="at least one endpoint"):
-        Router(())
+def test_a_node_that_is_gone_leaves_nothing_behind_and_is_not_retried_without_a_pause():
+    routes = router()
+    routes.record_failure("node-1", 0.0, 0.0, spread=0.0, retry_after=1.0)
+    routes.nodes.update({"node-2": "host:1"})
+    routes.record_failure("node-1", 0.0, 0.0, spread=0.0)
+    assert routes.choose(5.0, mutation=False, only="node-1").wait == FIRST_BACKOFF_S
+    routes.nodes.update({"node-1": "host:1"})
+    assert routes.choose(0.0, mutation=False, only="node-1").wait == 0
 
 
 def test_a_mutation_prefers_the_leader_and_a_read_does_not() -> None:
@@ -57,7 +63,7 @@ def test_a_leader_outside_the_profile_is_never_dialled() -> None:
 
 
 def test_back_off_grows_up_to_its_limit_and_success_ends_it() -> None:
-    routes = Router(["only"])
+    routes = Router(Nodes(dict.fromkeys(["only"], "host:1")))
     waits = []
     for _ in range(12):
         routes.record_failure("only", 0.0, 0.0, spread=0.0)
@@ -70,7 +76,7 @@ def test_back_off_grows_up_to_its_limit_and_success_ends_it() -> None:
 
 
 def test_a_nodes_retry_delay_is_honoured_up_to_a_limit() -> None:
-    routes = Router(["only"])
+    routes = Router(Nodes(dict.fromkeys(["only"], "host:1")))
     routes.record_failure("only", 0.0, 0.0, spread=0.0, retry_after=1.0)
     assert routes.choose(0.0, mutation=False).wait == pytest.approx(1.0)
     routes.record_failure("only", 0.0, 0.0, spread=0.0, retry_after=3600.0)
@@ -157,7 +163,7 @@ def test_a_response_to_an_earlier_call_does_not_clear_a_failed_node() -> None:
 
 
 def test_calls_that_fail_together_count_once() -> None:
-    routes = Router(["only"])
+    routes = Router(Nodes(dict.fromkeys(["only"], "host:1")))
     for _ in range(50):
         routes.record_failure("only", 1.0, 2.0, spread=0.0)
     assert routes.choose(2.0, mutation=False).wait == pytest.approx(FIRST_BACKOFF_S)

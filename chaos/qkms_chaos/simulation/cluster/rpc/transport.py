@@ -31,8 +31,8 @@ from qkms_chaos.simulation.cluster.runtime.process import CURRENT, Process
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime, describe_exception
 from qkms_chaos.simulation.network import Network
 from qkms_client.aio.runner import AsyncRunner
+from qkms_client.transport.dialler import Probe
 from qkms_client.transport.failures.status import NotSent
-from qkms_client.transport.identity.credentials import BaseCredentials
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Sweeper
 from qkms_node.frontends.listener import Listener
@@ -99,9 +99,7 @@ class Transport:
         runtime.patch(grpc.aio, "server", self._create_server)
         runtime.patch(grpc.aio, "secure_channel", lambda address, pem, **_: Channel(self, address, pem))
         runtime.patch(grpc, "ssl_channel_credentials", lambda _roots, _key, certificate: certificate)
-        # A simulated probe sees no certificate of a node, and a client opens no channel without one.
-        runtime.patch(BaseCredentials, "current", lambda credentials, *_, **__: credentials._read_pem()[1])
-        runtime.patch(AsyncRunner, "_probe", lambda _, address, timeout_s, *__: self._probe(address, timeout_s))
+        runtime.patch(AsyncRunner, "_probe", lambda _, step: self._probe(step))
         runtime.substitute(ReloadingCredentials, lambda *_, **__: SimpleNamespace(credentials=lambda: None))
         runtime.patch(Sweeper, "run", lambda _: asyncio.Event().wait())
         runtime.patch(Listener, "start", lambda listener: self._start_crypto_port(listener))
@@ -150,18 +148,21 @@ class Transport:
         if server := self.servers.get(listener.settings.address):
             await server.stop(grace_s)
 
-    async def _probe(self, address: str, timeout_s: float) -> None:
+    async def _probe(self, step: Probe) -> None:
+        """The name of the node's machine stands for its certificate."""
+        address = step.address
         node = address.partition(":")[0]
         answered = asyncio.Event()
         there, back = self.open_pipes(node)
         there.send(partial(back.send, answered.set))
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(step.timeout):
                 await answered.wait()
         except TimeoutError:
             raise NotSent(f"failed to connect to {address}: timed out") from None
         if node not in self.servers:
             raise NotSent(f"failed to connect to {address}: connection refused")
+        step.port.certificates = [node]
 
 
 class Server:
