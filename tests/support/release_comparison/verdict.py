@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from enum import Enum
 
 FACTOR = 2
+"""How much the odds of losing a call may rise."""
+SLOWER = 1.5
 NOISE_S = 0.02
 """A busy machine alone delays a call by this much."""
 TURNS_TO_FAIL = 3
@@ -32,7 +34,7 @@ class Verdict(Enum):
 
 def is_worse(old: Result, new: Result) -> bool:
     """Slowness does not count against a side that loses far fewer calls, because those were the slow ones."""
-    is_slower = old.completed > 0 and new.mean_s > max(FACTOR * old.mean_s, old.mean_s + NOISE_S)
+    is_slower = old.completed > 0 and new.mean_s > max(SLOWER * old.mean_s, old.mean_s + NOISE_S)
     return _loses_more(new, old) or (is_slower and not _loses_more(old, new))
 
 
