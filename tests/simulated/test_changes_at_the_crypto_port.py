@@ -99,3 +99,17 @@ async def test_a_first_burst_of_reads_waits_for_no_port(sim):
     sim.transport.disturbers.append(lambda _, call: calls.append(call.served))
     await asyncio.gather(*(kms.get_key("k") for _ in range(2 * CROWD)))
     assert [each.is_at_crypto_port for each in calls if each.method.endswith("/GetKey")] == [False] * 2 * CROWD
+
+
+@simulated(policy="pqc_only", round_trip_ms=300, default_timers=True)
+async def test_a_distant_clients_first_burst_of_changes_waits_for_no_port(sim):
+    await sim.operator.create_key("k")
+    calls = []
+
+    async def change():
+        kms = sim.connect(OPERATOR, [sim.leader.name])
+        sim.transport.disturbers.append(lambda _, call: calls.append(call.served))
+        await asyncio.gather(*(kms.disable_key("k") for _ in range(2 * CROWD)))
+
+    await sim.start_client_process("distant", list_followers(sim)[0]).spawn(change())
+    assert [each.is_at_crypto_port for each in calls if each.method.endswith("/DisableKey")] == [False] * 2 * CROWD

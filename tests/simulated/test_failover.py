@@ -10,6 +10,7 @@ from qkms_chaos.simulation.cluster.rpc.transport import reset
 from qkms_client import VersionState
 from qkms_client.transport.calls.latency import MIN_FAILOVER_S, MIN_MUTATION_FAILOVER_S
 from qkms_client.transport.members.routing import DEMOTED_S
+from sdk_rigs.either_client import list_channels
 from simulations.directed import list_followers, simulated
 from simulations.outages import paused, wait_for_rest
 
@@ -77,7 +78,9 @@ async def test_each_call_on_a_stream_of_the_killed_leader_gets_its_own_response(
             assert (await client.decrypt("data", encrypted)).plaintext == plaintext
             served_by.append(encrypted.header.node_id)
             if len(served_by) == 60:
-                assert client._stream_pools[leader.name]._streams, "calls must share streams"
+                assert client._stream_pools[list_channels(client)[leader.name]]._streams, (
+                    "calls must share streams"
+                )
                 leader.kill()
 
     with leader.keep_down():

@@ -129,14 +129,17 @@ class Dialler(ClientState, ABC):
 
     def _check(self, node: Node, port: Port, address: str, timeout: float) -> Dialling[None]:
         """Learns a port's certificate. Raises NotSent, also if the port is no longer the node's afterwards."""
+        begun = time.monotonic()
         event = yield Probe(address, timeout, port, "" if node.is_listed else node.name)
         if event.error is not None:
             raise event.error
+        port.check_s = event.time - begun
         present = self._rules.nodes[node.name]
         if port not in (present.main, present.crypto):
             raise NotSent(f"the profile or the address of {node.name} changed while connecting")
 
     def _transmit(self, port: Port, step: Send, *, may_stream: bool = False) -> Dialling[Event]:
+        is_new = port.responded_at == NEVER
         port.in_flight += 1
         try:
             event = yield Transmit(port.channel, step, port.in_flight - 1 if may_stream else 0)
@@ -144,6 +147,7 @@ class Dialler(ClientState, ABC):
             port.in_flight -= 1
         if not is_connection_error(event):
             port.responded_at = event.time
+        event.had_to_connect = is_new
         return event
 
     def _record(self, name: str, event: Event) -> Event:

@@ -100,13 +100,17 @@ class Offer:
 
 @dataclass(slots=True)
 class Event:
-    """The result of a step. `time` is monotonic, in seconds."""
+    """The result of a step. `time` is monotonic, in seconds.
+
+    If a call `had_to_connect`, or to wait for a check of its node, its time says little about that node.
+    """
 
     time: float
     response: Message | None = field(default=None, repr=False)
     error: QkmsError | None = None
     endpoint: str = ""
     trailers: Iterable[tuple[str, Any]] = ()
+    had_to_connect: bool = False
 
 
 Step: TypeAlias = Send | Pause | AwaitSlot | OpenStream | Receive | Race | Callback | Offer

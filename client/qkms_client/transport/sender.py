@@ -37,6 +37,7 @@ CROWD = 16
 
 After a failover, a thousand changes may reach a node before it has answered one. At `rpc.listen`, they would wait
 in one queue with the changes of all other principals. Reads do not ask, because their responses come soon enough.
+Nor does a new, distant client, whose first burst would wait for another seven round trips.
 """
 PROBE_S = 0.25
 """Time to reach the port. The call that tries it waits that long."""
@@ -98,7 +99,8 @@ class Sender(Dialler):
         yield from self._connect(step.endpoint, min(step.timeout, step.connect))
         node = self._rules.nodes[step.endpoint]
         is_crowded = node.main.in_flight >= CROWD and step.method.mutation and service == KEY_SERVICE
-        if may_ask and is_crowded and time.monotonic() >= node.ask_at:
+        is_new_and_distant = node.round_trip is None and node.main.check_s > PROBE_S
+        if may_ask and is_crowded and not is_new_and_distant and time.monotonic() >= node.ask_at:
             yield Share(node, partial(self._ask_for_offer, node), begun + step.timeout / 2)
             if event := (yield from self._try_crypto_port(node, shorten())):
                 return event

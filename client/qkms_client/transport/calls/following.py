@@ -1,4 +1,4 @@
-"""Follows the cluster in the background: learns the members, and measures the round trip to each.
+"""Follows the cluster in the background: learns the members, and measures the round trips to them.
 
 No call waits for any of it. The client asks for the members soon after a response announces a change, and
 otherwise every half minute, so that an idle client learns new members while an old one still runs. Times are
@@ -21,7 +21,7 @@ from qkms_client.transport.failures.status import UNAUTHENTICATED, CertificateUn
 from qkms_client.transport.failures.upgrades import is_unimplemented
 from qkms_client.transport.flow import Flow, Pause, Send
 from qkms_client.transport.members.directory import Directory
-from qkms_client.transport.members.node import Measurement, Node
+from qkms_client.transport.members.node import NEVER, Measurement, Node
 from qkms_client.transport.methods import method_of
 
 log = logging.getLogger(__name__)
@@ -65,6 +65,7 @@ class Follower:
         if self._history != rules.token.history:
             self._history = rules.token.history
             for node in rules.nodes:
+                rules.router.needs_choice |= node.measurement.ended_at != NEVER
                 node.measurement = Measurement()
             self._poll_at = min(self._poll_at, now + rules.spread.uniform(0, SOON_S))
             self.forget_denial()
@@ -121,14 +122,19 @@ class Follower:
         if is_lost:
             self._calm_at = now + self._rules.spread.uniform(POLL_S, 3 * POLL_S)
 
+        measured: list[Node] = []
+
         def is_due(node: Node) -> bool:
             last = node.measurement
+            if node in measured or not node.address:
+                return False
             if node.name in self._rules.router.endpoints:
                 return now >= max(last.due_at, self._calm_at)
             return now >= last.due_at or (is_lost and now >= last.ended_at + SOON_S)
 
-        due = [node for name in self._directory.list_probed() if is_due(node := self._rules.nodes[name])]
-        for node in due:
+        nodes = self._rules.nodes
+        while node := next(filter(is_due, (nodes[name] for name in self._directory.list_measured())), None):
+            measured.append(node)
             last = node.measurement
             seconds = yield from self._measure(node.name)
             last.repeats = last.repeats + 1 if (seconds is None) == (last.round_trip is None) else 0
@@ -141,7 +147,7 @@ class Follower:
                 node.round_trip = min(seconds, last.round_trip or seconds)
             last.ended_at = (yield Pause(0)).time
             last.round_trip = seconds
-        if due:
+        if measured:
             self._directory.arrange()
 
     def _measure(self, name: str) -> Flow[float | None]:

@@ -32,6 +32,7 @@ class Port:
         number: The port's number, if a node has offered it.
         certificates: Those that checks have seen there, the latest one last.
         proved: The node id in that latest certificate.
+        check_s: The time that the last successful check took.
         failure: The error of the last check that has failed.
         is_shared: Whether gRPC has met an unknown server there since the last check, as behind a load balancer.
         responded_at: The time of the last response over the present channel.
@@ -42,6 +43,7 @@ class Port:
     number: str = ""
     certificates: list[str] = field(default_factory=list)
     proved: str = ""
+    check_s: float = 0.0
     failure: QkmsError | None = None
     is_shared: bool = False
     in_flight: int = 0

@@ -178,6 +178,7 @@ def test_no_call_is_lost_when_a_balancer_forgets_all_connections(rate):
     async def main():
         cluster = Cluster()
         users = Users([client := cluster.connect()], rate)
+        client._rules.router.needs_choice = True
         await encrypt(client)
         await asyncio.sleep(10)
         assert len(cluster.channels) == 3

@@ -245,6 +245,7 @@ async def test_a_profile_behind_nat_keeps_its_address_and_never_waits(cluster, a
 
 async def test_a_removed_node_gets_no_more_calls(cluster, advertised, open_sdk):
     sdk = open_sdk(cluster.profile())
+    sdk.client._rules.router.needs_choice = True
     await find_server(sdk)
     await until(lambda: all(node.requests(LIST) for node in cluster.nodes.values()))
     advertised.change(node_3=cluster.endpoints["node-3"])
@@ -370,6 +371,7 @@ async def test_a_pickled_client_knows_the_members(cluster, advertised, open_sdk)
 async def test_forked_workers_draw_nodes_of_their_own(cluster, advertised, monkeypatch):
     monkeypatch.setattr(directory, "NEAR_S", 3_600)
     sdk = Sdk(cluster.profile(), "Client")
+    sdk.client._rules.router.needs_choice = True
     await find_server(sdk)
     await until(lambda: sdk.client._rules.router._near == 3)
     await sdk.close()

@@ -1,0 +1,86 @@
+"""A light client measures one node, and the others only once it needs them. The time is virtual."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from qkms.v1 import crypto_pb2
+from qkms_client.transport.calls.call import call
+from sdk_rigs.queueing_nodes import HANDSHAKE, Cluster, run_in_virtual_time
+
+pytestmark = pytest.mark.slow
+
+
+async def find_server(client):
+    request = crypto_pb2.EncryptRequest(name="k")
+    return (await client._run(call(client._rules, request, crypto_pb2.EncryptResponse))).header.node_id
+
+
+async def start(cluster):
+    """Returns a client that has had time to measure."""
+    client = cluster.connect()
+    assert await find_server(client) == "west-1"
+    await asyncio.sleep(3)
+    return client
+
+
+def test_services_spread_over_equally_near_nodes_with_few_connections():
+    async def main():
+        cluster = Cluster()
+        clients = [await start(cluster) for _ in range(30)]
+        servers = Counter([await find_server(client) for client in clients])
+        assert len(servers) == 3
+        assert min(servers.values()) >= 5
+        assert cluster.count(HANDSHAKE) == 2 * (30 + servers["west-2"] + servers["west-3"])
+
+    run_in_virtual_time(main)
+
+
+def test_a_client_that_draws_a_distant_node_finds_the_near_one():
+    async def main():
+        cluster = Cluster()
+        for name in ("west-1", "west-2"):
+            cluster.nodes[name].delay_s = 0.02
+        assert {await find_server(await start(cluster)) for _ in range(10)} == {"west-3"}
+
+    run_in_virtual_time(main)
+
+
+@pytest.mark.parametrize("fault", [{"is_up": False}, {"delay_s": 0.2}], ids=["down", "slow"])
+def test_a_client_whose_node_fails_finds_the_next_nearest(fault):
+    async def main():
+        for _ in range(6):
+            cluster = Cluster()
+            cluster.nodes["west-1"].delay_s = 0.02
+            client = await start(cluster)
+            own = await find_server(client)
+            vars(cluster.nodes[own]).update(fault)
+            for _ in range(5):
+                await find_server(client)
+                await asyncio.sleep(1)
+            assert {own, await find_server(client)} == {"west-2", "west-3"}
+
+    run_in_virtual_time(main)
+
+
+def test_a_client_that_becomes_busy_uses_all_near_nodes():
+    async def main():
+        client = await start(Cluster(call_s=0.004))
+        assert len({await find_server(client) for _ in range(900)}) == 3
+
+    run_in_virtual_time(main)
+
+
+def test_a_slow_connection_does_not_make_a_node_slow():
+    async def main():
+        cluster = Cluster(handshake_s=0.3)
+        client = await start(cluster)
+        await asyncio.sleep(3)
+        own = await find_server(client)
+        client._rules.nodes[own].forget_ports()
+        client._rules.pace.failover_timeout = lambda _: 3
+        assert set(await asyncio.gather(*(find_server(client) for _ in range(10)))) == {own}
+        assert await find_server(client) == own
+
+    run_in_virtual_time(main)
