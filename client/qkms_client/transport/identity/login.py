@@ -43,7 +43,8 @@ RENEWAL_S = (1.0, 60.0)
 HANDSHAKE_S = (5.0, 3_600.0)
 """between logins on mere suspicion: a node refuses the certificate in its handshake, or no member responds."""
 
-POLL_S = (0.002, 0.1)
+POLL_S = (0.002, 0.5)
+"""A call that waits for a login looks again after a tenth of the attempt's age, within these limits."""
 _NEVER = float("inf")
 _RANDOM = random.SystemRandom()
 
@@ -62,7 +63,7 @@ class LoginCredentials(BaseCredentials):
         self._renew_at = self._valid_until = _NEVER
         self._retry_at = -_NEVER
         self._attempt: Future[tuple[float, Identity | QkmsError]] | None = None
-        self._attempt_ends = _NEVER
+        self._attempt_began = _NEVER
         self._error: QkmsError | None = None
         self._failures = self._early_logins = 0
         self._is_early = self._was_rejected = self._must_disconnect = False
@@ -98,7 +99,6 @@ class LoginCredentials(BaseCredentials):
 
     def log_in(self, now: float, deadline: float, refused: Identity | None = None) -> Flow[float]:
         """Waits for a valid certificate other than `refused`; returns the time. Raises QkmsError."""
-        begun = now
         self._advance(now)
         if (
             refused is not None
@@ -110,7 +110,7 @@ class LoginCredentials(BaseCredentials):
             if self._attempt is None and now >= self._retry_at:
                 self._start(now, early=refused is not None)
             if self._attempt is not None and now < deadline:
-                wait = min(max(POLL_S[0], (now - begun) / 10), POLL_S[1], deadline - now)
+                wait = min(max(POLL_S[0], (now - self._attempt_began) / 10), POLL_S[1], deadline - now)
             elif self._attempt is None and self._retry_at < deadline and not _is_refusal(self._error):
                 wait = self._retry_at - now
             else:
@@ -156,7 +156,7 @@ class LoginCredentials(BaseCredentials):
         if (attempt := self._attempt) is not None:
             if attempt.done():
                 self._finish(*attempt.result(), now)
-            elif now >= self._attempt_ends:
+            elif now >= self._attempt_began + 2 * MAX_ATTEMPT_S:
                 self._finish(now, Unavailable("the source of the token or the resolver hangs"), now)
         elif self._renew_at <= now < self._valid_until:
             self._start(now, early=False)
@@ -177,7 +177,7 @@ class LoginCredentials(BaseCredentials):
         targets = list_targets(profile.login.addresses, directory, _RANDOM)
         plan = Plan(self._ca, targets, directory.cluster_id if directory else "", token.revision, token.history)
         self._attempt = Future()
-        self._attempt_ends = now + 2 * MAX_ATTEMPT_S
+        self._attempt_began = now
         self._is_early = early
         self._launch(plan, limit_attempt(profile.attempt_timeout_s, self._failures), self._attempt)
 

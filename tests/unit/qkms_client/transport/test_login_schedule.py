@@ -153,6 +153,14 @@ def test_a_search_for_members_during_an_outage_causes_no_login_after_it(pod):
     assert len(pod.attempts) == 2
 
 
+def test_short_waits_for_a_slow_login_do_not_poll_ever_anew(pod, monkeypatch):
+    """A watch waits in steps of a quarter of a second."""
+    monkeypatch.setattr(module, "start", lambda *_: True)
+    with pytest.raises(Unavailable):
+        pod.call(10)
+    assert next(pod.credentials.log_in(pod.now, pod.now + 0.25)).seconds == 0.25
+
+
 def test_an_attempt_that_hangs_is_given_up(pod, monkeypatch):
     monkeypatch.setattr(module, "start", lambda *_: True)
     with pytest.raises(Unavailable, match="in time"):
