@@ -124,7 +124,7 @@ class Cluster:
         """Configures a node on a machine, and starts it."""
         self.runtime.get_machine(name_settings_disk(name)).disk.wipe()
         qkd = None if self.qkd is None else self.qkd.section(name)
-        revoked_before_ms = self.truth.revoked_before_ms.get(node_principal(name), 0) if joining else 0
+        revoked_before_ms = self.truth.revoked_before_ms.get(node_principal(name), 0)
         issued = issue_new(Identity("node", name), revoked_before_ms)
         config = write_config(self.plan, name, members, qkd, issued, joining)
         config = replace(config, cluster=replace(config.cluster, await_restore=await_restore))

@@ -41,6 +41,7 @@ def issue_new(identity: Identity, revoked_before_ms: int = 0) -> Material:
     """Overwrites the files of `identity`. A node needs a new certificate, because a removal revokes its last.
 
     As in an enrolment, the certificate is never dated before that revocation, even if the ledger's time is ahead.
+    Before a restore, that stands for the operator who gets another certificate when the restore asks for one.
     """
     issue_ms = max(time.time_ns() // 1_000_000, revoked_before_ms)
     with _spare_the_seed() as patches:
