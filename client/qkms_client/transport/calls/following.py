@@ -29,8 +29,11 @@ log = logging.getLogger(__name__)
 TICK_S = 1.0
 """Time between two rounds, and before the first: a program that ends sooner measures nothing."""
 POLL_S = 30.0
+"""Half of the minute for which an old and a new node must run together."""
 SOON_S = 2.0
+"""After a change, the clients of a fleet spread their questions over this time."""
 DENIED_S = 3_600.0
+"""A policy that denies the question rarely changes."""
 LOST_POLLS = 3
 """After so many failed polls in a row, a client that logs in asks for the members that way."""
 

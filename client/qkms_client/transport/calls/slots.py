@@ -30,6 +30,7 @@ from qkms_client.transport.failures.retry import Verdict, verdict
 from qkms_client.transport.failures.status import NotSent
 
 FIRST_SLOTS = 64
+"""A smaller burst never waits in the client."""
 MIN_SLOTS = 8
 """The calls of four clients then take 1.3 seconds at a cluster that serves only 25 a second."""
 TARGET_S = 2.0

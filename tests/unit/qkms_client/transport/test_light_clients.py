@@ -37,6 +37,20 @@ def test_services_spread_over_equally_near_nodes_with_few_connections():
     run_in_virtual_time(main)
 
 
+def test_a_name_at_another_address_than_its_members_is_always_measured():
+    """Only that shows who responds there, and so whether it is a witness, or in another site."""
+
+    async def main():
+        cluster = Cluster()
+        clients = [cluster.connect() for _ in range(5)]
+        cluster.addresses = {name: f"{name}:1" for name in cluster.addresses}
+        await asyncio.gather(*map(find_server, clients))
+        await asyncio.sleep(3)
+        assert len(cluster.channels) == 3 * len(clients)
+
+    run_in_virtual_time(main)
+
+
 def test_a_client_that_draws_a_distant_node_finds_the_near_one():
     async def main():
         cluster = Cluster()
