@@ -112,4 +112,5 @@ async def test_a_distant_clients_first_burst_of_changes_waits_for_no_port(sim):
         await asyncio.gather(*(kms.disable_key("k") for _ in range(2 * CROWD)))
 
     await sim.start_client_process("distant", list_followers(sim)[0]).spawn(change())
-    assert [each.is_at_crypto_port for each in calls if each.method.endswith("/DisableKey")] == [False] * 2 * CROWD
+    first = [each.method.rpartition("/")[2] for each in calls if each.client == "distant"][: 2 * CROWD]
+    assert first == ["DisableKey"] * 2 * CROWD

@@ -128,6 +128,20 @@ def test_a_new_client_passes_two_nodes_that_do_not_respond(timeout):
     run_in_virtual_time(main)
 
 
+def test_a_client_does_not_hurry_to_ask_busy_nodes_for_the_members():
+    async def main():
+        cluster = Cluster()
+        clients = [cluster.connect() for _ in range(10)]
+        users = Users(clients, rate=0.5)
+        await asyncio.sleep(20)
+        cluster.set(delay_s=60)
+        since = time.monotonic()
+        await users.count(45)
+        assert cluster.count("ListEndpoints", since) <= 5 * len(clients)
+
+    run_in_virtual_time(main)
+
+
 def test_a_failing_client_sends_less_than_a_working_one():
     async def main():
         cluster = Cluster()

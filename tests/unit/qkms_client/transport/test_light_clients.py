@@ -90,8 +90,9 @@ def test_a_slow_connection_does_not_make_a_node_slow():
     async def main():
         cluster = Cluster(handshake_s=0.3)
         client = await start(cluster)
-        await asyncio.sleep(3)
-        own = await find_server(client)
+        for _ in range(100):
+            own = await find_server(client)
+            await asyncio.sleep(0.1)
         client._rules.nodes[own].forget_ports()
         client._rules.pace.failover_timeout = lambda _: 3
         assert set(await asyncio.gather(*(find_server(client) for _ in range(10)))) == {own}
