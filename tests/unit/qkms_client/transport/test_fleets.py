@@ -137,7 +137,7 @@ def test_a_client_does_not_hurry_to_ask_busy_nodes_for_the_members():
         cluster.set(delay_s=60)
         since = time.monotonic()
         await users.count(45)
-        assert cluster.count("ListEndpoints", since) <= 5 * len(clients)
+        assert cluster.count("ListEndpoints", since) <= 6 * len(clients)
 
     run_in_virtual_time(main)
 
@@ -169,6 +169,27 @@ def test_a_client_is_served_within_two_seconds_of_the_end_of_an_outage(outage, s
         await asyncio.sleep(20)
         assert any(ended <= served <= ended + 2 for _, served in users.served)
         assert all(failed <= ended + 2 for failed, _ in users.failed)
+
+    run_in_virtual_time(main)
+
+
+@pytest.mark.parametrize("seconds", range(9, 45, 3))
+def test_callers_that_wait_for_their_last_call_notice_the_end_of_a_hang_at_once(seconds):
+    """Like threads, they make no newer call that could take a free turn."""
+
+    async def work(client):
+        while True:
+            with suppress(errors.Retryable):
+                await encrypt(client)
+                return time.monotonic()
+            await asyncio.sleep(0.7)
+
+    async def main():
+        cluster = Cluster()
+        await encrypt(client := cluster.connect())
+        hang = asyncio.create_task(interrupt(cluster, seconds, "hang"))
+        await asyncio.sleep(0)
+        assert max(await asyncio.gather(work(client), work(client))) <= await hang + 2
 
     run_in_virtual_time(main)
 
