@@ -79,8 +79,9 @@ async def test_without_kmes_and_declared_sites_clients_spread_over_all_nodes(sim
     await sim.operator.create_key("orders")
     app = App(sim)
     sim.may_leave.clear()
+    await app.ask(150)  # a light client would not measure every node
     await app.settle()
-    assert len(await app.ask(250)) == 3
+    assert len(await app.ask(400)) == 3
 
 
 @pytest.mark.parametrize(("leave_site", "pin_endpoints"), [(True, False), (False, True)])

@@ -244,7 +244,8 @@ def test_the_example_of_import_parameters_works(qkms: Run, key: str, tmp_path: P
     qkms("create", key, "--algorithm", "ECDSA_P256_SHA256", "--no-version")
     openssl(tmp_path, "openssl ecparam -name prime256v1 -genkey -noout -out key.pem")
     openssl(tmp_path, "openssl pkey -in key.pem -pubout -out pub.pem")
-    help_lines = [line.strip() for line in qkms("import-parameters", "--help").output.splitlines()]
+    text = qkms("import-parameters", "--help").output.replace("\\\n", "")
+    help_lines = [line.strip() for line in text.splitlines()]
     example = help_lines[help_lines.index("Example, with openssl and a private key in PEM:") + 1 :]
     _, asking, *shell = example[
         : next(n for n, line in enumerate(example) if line.startswith("qkms keys import "))
