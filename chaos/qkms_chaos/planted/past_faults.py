@@ -187,7 +187,7 @@ PAST_FAULTS: dict[str, PastFault] = {
             Edit(
                 f"{CLIENT}/transport/calls/following.py", "if self._history != rules.token.history:", "if False:"
             ),
-            Edit(f"{CLIENT}/transport/calls/following.py", "unused=is_lost", "unused=False"),
+            Edit(f"{CLIENT}/transport/calls/following.py", "is_lost=is_lost or failed", "is_lost=failed"),
         ),
     ),
     "watch-ends-without-token": PastFault(
