@@ -3,14 +3,7 @@
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.data import (
-    keep_secret_off_stderr,
-    read_data,
-    refuse_binary_on_terminal,
-    text,
-    write_result,
-    write_results,
-)
+from qkms_client.cli.data import keep_secret_off_stderr, read_data, text, write_result, write_results
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
@@ -80,10 +73,10 @@ def decapsulate(
     Example:
       qkms decapsulate inbox --in s.kem --version 1 --out s.dec
     """
-    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
-    ciphertext = read_data(source, encoded=encoded)
-    with Outputs() as outputs, settings.crypto_client() as client:
-        out = outputs.open(target, encoded=encoded)
-        result = client.decapsulate(key, ciphertext, version=version, consistency=consistency)
-        shown = {"shared_secret": text(result.shared_secret), "version": result.version}
-        write_result(out, result.shared_secret, shown, as_json=settings.json)
+    with Outputs() as outputs:
+        out = outputs.open(target, encoded=encoded, may_be_text=settings.json)
+        ciphertext = read_data(source, encoded=encoded)
+        with settings.crypto_client() as client:
+            result = client.decapsulate(key, ciphertext, version=version, consistency=consistency)
+            shown = {"shared_secret": text(result.shared_secret), "version": result.version}
+            write_result(out, result.shared_secret, shown, as_json=settings.json)

@@ -1,7 +1,6 @@
 """`qkms backup`: saves, verifies and restores the keys of a cluster."""
 
 import io
-import sys
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -72,8 +71,6 @@ def save(
     --timeout limits the wait for each piece of the download. Without it, only a lost connection ends that wait.
     """
     to_stdout = file == STREAM
-    if to_stdout and sys.stdout.isatty():
-        raise click.UsageError("a backup would garble the terminal; redirect stdout, or name a file")
     if allow_superseded and node is None:
         raise click.UsageError("--allow-superseded needs --node, because any other node could respond")
     wanted = by_passphrase or passphrase_file is not None

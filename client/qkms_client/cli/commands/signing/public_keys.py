@@ -7,7 +7,7 @@ import click
 
 from qkms.cli.parameters import STREAM
 from qkms_client.cli import options
-from qkms_client.cli.data import refuse_binary_on_terminal, text, write_result
+from qkms_client.cli.data import text, write_result
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
@@ -44,9 +44,8 @@ def public_key(
     """
     if raw and jwk:
         raise click.UsageError("give --raw or --jwk, not both")
-    refuse_binary_on_terminal(target, encoded=not raw, json=settings.json)
     with Outputs() as outputs, settings.crypto_client() as client:
-        out = outputs.open(target)
+        out = outputs.open(target, may_be_text=not raw or settings.json)
         found = client.get_public_key(key, version=version, consistency=consistency)
         if jwk:
             out.write(_json(found.jwk))
@@ -80,7 +79,7 @@ def jwks(settings: Settings, keys: tuple[str, ...], target: str, consistency: Co
       qkms jwks tokens --out jwks.json
     """
     with Outputs() as outputs, settings.crypto_client() as client:
-        out = outputs.open(target)
+        out = outputs.open(target, may_be_text=True)
         out.write(_json(lambda: client.get_jwks(keys, consistency=consistency)))
 
 

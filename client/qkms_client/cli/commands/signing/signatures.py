@@ -10,7 +10,7 @@ import click
 from qkms.cli.parameters import Name
 from qkms_client.cli import options
 from qkms_client.cli.commands.signing.messages import Message, read_pieces, shorten
-from qkms_client.cli.data import read_data, refuse_binary_on_terminal, text, write_result
+from qkms_client.cli.data import read_data, text, write_result
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn
@@ -106,32 +106,32 @@ def sign(
       qkms keys create images --algorithm ECDSA_P256_SHA256
       openssl dgst -sha256 -binary big.iso | qkms sign images --digested --base64
     """
-    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
-    pieces = click.get_current_context().with_resource(read_pieces(source))
-    start = Message(next(pieces), digested, signature_context.encode(), version)
-    if digested and re.fullmatch(rb"[0-9A-Fa-f]{32,128}(\s.*)?", start.data, re.DOTALL):
-        warn(
-            "the digest looks like hexadecimal text, but --digested takes raw bytes; "
-            "pass the file itself without --digested, or use `openssl dgst -binary`"
-        )
-    with Outputs() as outputs, settings.crypto_client() as client:
-        out = outputs.open(target, encoded=encoded)
-        fetch_public_key = partial(client.get_public_key, key, version=version, consistency=consistency)
-        message = shorten(source, start, pieces, hash_algorithm, fetch_public_key)
-        result = client.sign(
-            key,
-            message.data,
-            version=message.version,
-            digested=message.digested,
-            context=message.context,
-            p1363=p1363,
-            hash_algorithm=hash_algorithm,
-            padding=padding,
-            salt_length=salt_length,
-            consistency=consistency,
-        )
-        shown = {"signature": text(result.signature), "version": result.version, "grade": result.grade.name}
-        write_result(out, result.signature, shown, as_json=settings.json)
+    with Outputs() as outputs:
+        out = outputs.open(target, encoded=encoded, may_be_text=settings.json)
+        pieces = click.get_current_context().with_resource(read_pieces(source))
+        start = Message(next(pieces), digested, signature_context.encode(), version)
+        if digested and re.fullmatch(rb"[0-9A-Fa-f]{32,128}(\s.*)?", start.data, re.DOTALL):
+            warn(
+                "the digest looks like hexadecimal text, but --digested takes raw bytes; "
+                "pass the file itself without --digested, or use `openssl dgst -binary`"
+            )
+        with settings.crypto_client() as client:
+            fetch_public_key = partial(client.get_public_key, key, version=version, consistency=consistency)
+            message = shorten(source, start, pieces, hash_algorithm, fetch_public_key)
+            result = client.sign(
+                key,
+                message.data,
+                version=message.version,
+                digested=message.digested,
+                context=message.context,
+                p1363=p1363,
+                hash_algorithm=hash_algorithm,
+                padding=padding,
+                salt_length=salt_length,
+                consistency=consistency,
+            )
+            shown = {"signature": text(result.signature), "version": result.version, "grade": result.grade.name}
+            write_result(out, result.signature, shown, as_json=settings.json)
     if not settings.json:
         click.echo(f"version {result.version}", err=True)
 
@@ -218,13 +218,13 @@ def mac(
       qkms keys create webhooks --algorithm HMAC_SHA256
       qkms mac webhooks --in body.json --out body.mac
     """
-    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
-    data = read_data(source, encoded=False, field="data")
-    with Outputs() as outputs, settings.crypto_client() as client:
-        out = outputs.open(target, encoded=encoded)
-        result = client.mac(key, data, version=version, consistency=consistency)
-        shown = {"mac": text(result.mac), "version": result.version, "grade": result.grade.name}
-        write_result(out, result.mac, shown, as_json=settings.json)
+    with Outputs() as outputs:
+        out = outputs.open(target, encoded=encoded, may_be_text=settings.json)
+        data = read_data(source, encoded=False, field="data")
+        with settings.crypto_client() as client:
+            result = client.mac(key, data, version=version, consistency=consistency)
+            shown = {"mac": text(result.mac), "version": result.version, "grade": result.grade.name}
+            write_result(out, result.mac, shown, as_json=settings.json)
     if not settings.json:
         click.echo(f"version {result.version}", err=True)
 
