@@ -32,9 +32,11 @@ def with_table(text: str, markdown: str) -> str:
 def origin(records: Sequence[Record]) -> str:
     """Describes the source of the figures and the commands that reproduce them."""
     names = sorted({record.scenario for record in records})
-    seeds = max(record.seed for record in records)
+    first = min(record.seed for record in records)
+    seeds = max(record.seed for record in records) - first + 1
     networks = sorted({record.network for record in records})
     chosen = "".join(f" --only {name}" for name in names) + "".join(f" --network {name}" for name in networks)
+    chosen += f" --first-seed {first}" if first != 1 else ""
     return (
         f"From {len(records)} runs of {', '.join(names)} on {' and '.join(networks)}; the first second of each "
         f"partition is left out.\n`qkms-chaos run-all{chosen} --seeds {seeds}`, then "

@@ -4,6 +4,7 @@ import json
 import shutil
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
@@ -60,8 +61,10 @@ EXIT_UNDECIDED = 4
     type=click.IntRange(1, 100),
     default=1,
     show_default=True,
-    help="Number of runs of each scenario, with seeds 1, 2...",
+    help="Number of runs of each scenario, with consecutive seeds.",
 )
+@click.option("--first-seed", type=int, default=1, show_default=True, help="Seed of each scenario's first run.")
+@click.option("--strict", is_flag=True, help="Also exit with status 1 if a run was skipped or undecided.")
 @click.option("--seconds", type=Duration(5, 7200), help="Duration of each load. Default: that of the scenario.")
 @click.option(
     "--only",
@@ -79,7 +82,13 @@ EXIT_UNDECIDED = 4
     help="Folder for the results; replaces those of earlier runs.",
 )
 def run_all_command(
-    kinds: tuple[str, ...], seeds: int, seconds: float | None, names: tuple[str, ...], folder: Path
+    kinds: tuple[str, ...],
+    seeds: int,
+    first_seed: int,
+    strict: bool,
+    seconds: float | None,
+    names: tuple[str, ...],
+    folder: Path,
 ) -> None:
     """Run every scenario on every network that this machine supports, and show the verdicts.
 
@@ -88,10 +97,10 @@ def run_all_command(
     """
     console = Console()
     runs = []
-    broken = 0
+    counts = Counter[str]()
     for name in names or SCENARIOS:
         for kind in ("loopback",) if isinstance(SCENARIOS[name], Endurance) else kinds:
-            for seed in range(1, seeds + 1):
+            for seed in range(first_seed, first_seed + seeds):
                 place = folder / f"{name}-{kind}-{seed}"
                 console.print(f"{name} on {kind}, seed {seed}: ", end="", highlight=False)
                 # Results of an earlier run: each run needs a fresh cluster.
@@ -101,29 +110,37 @@ def run_all_command(
                     run, verdict = run_named(place, name, seed, lasts, kind, lambda _: None)
                 except Unsupported as error:
                     console.print(f"skipped: {error}", style="yellow", soft_wrap=True)
+                    counts["skipped"] += 1
                     continue
                 except FAILURES as error:
                     console.print(f"error: {error}", style="bold red", soft_wrap=True, markup=False)
-                    broken += 1
+                    counts["broken"] += 1
                     continue
-                broken += bool(verdict.breaches)
                 runs += [run] if run is not None else []
-                _print_outcome(console, verdict)
+                counts[_report_outcome(console, verdict)] += 1
     if runs:
         console.print(table(runs), soft_wrap=True, highlight=False, markup=False)
-    sys.exit(EXIT_BROKEN if broken else 0)
+    console.print(
+        f"{counts['broken']} of {counts.total()} runs failed; "
+        f"{counts['skipped']} skipped, {counts['undecided']} undecided",
+        highlight=False,
+    )
+    sys.exit(EXIT_BROKEN if counts["broken"] or (strict and counts["held"] < counts.total()) else 0)
 
 
-def _print_outcome(console: Console, verdict: Verdict) -> None:
+def _report_outcome(console: Console, verdict: Verdict) -> str:
+    """Prints the outcome of a run, and returns "broken", "undecided" or "held"."""
     undecided = [one.name for one in verdict.judgements if one.undecided]
     if verdict.breaches:
         console.print("broken", style="bold red")
         for breach in verdict.breaches[:5]:
             console.print(f"  {breach}", style="red", soft_wrap=True, markup=False)
-    elif undecided:
+        return "broken"
+    if undecided:
         console.print(f"undecided: {', '.join(undecided)}", style="yellow", soft_wrap=True)
-    else:
-        console.print("held", style="green")
+        return "undecided"
+    console.print("held", style="green")
+    return "held"
 
 
 @click.command("list")

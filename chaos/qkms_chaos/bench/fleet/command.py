@@ -2,6 +2,7 @@
 
 import json
 import signal
+import sys
 import tempfile
 from dataclasses import asdict
 from fractions import Fraction
@@ -69,6 +70,9 @@ def _parse_share(_: click.Context, __: click.Parameter, text: str | None) -> flo
     show_default=True,
     help="How long to wait after each event for the fleet to be well.",
 )
+@click.option(
+    "--check", is_flag=True, help="Exit with status 1 unless the fleet got well after every event, without lag."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the figures as JSON; progress goes to stderr.")
 def bench_services_command(
     services: int,
@@ -77,6 +81,7 @@ def bench_services_command(
     blocking: bool,
     seconds: float,
     timeout: float,
+    check: bool,
     as_json: bool,
 ) -> None:
     """Measure what a fleet of services costs three nodes, and how it recovers.
@@ -124,6 +129,21 @@ def bench_services_command(
             f"warning: do not trust this run, because the services' own processes lagged by {result.lag_s:.1f} s. "
             "Stop other programs, or lower both --services and --core-share."
         )
+    if check:
+        has_passed, verdict = judge(result, timeout)
+        progress.print(verdict)
+        sys.exit(not has_passed)
+
+
+def judge(result: ServicesResult, timeout_s: float) -> tuple[bool, str]:
+    """Returns whether the run shows that the fleet recovers from every event, and a line that says how it did."""
+    parts = [f"{event}: {_describe(recovery, timeout_s)}" for event, recovery in result.recoveries.items()]
+    parts += [f"{event}: skipped" for event in result.skipped]
+    if not result.is_trusted:
+        parts.append(f"not trusted, because the services lagged by {result.lag_s:.1f} s")
+    is_well = all(recovery.well_after_s is not None for recovery in result.recoveries.values())
+    has_passed = is_well and result.is_trusted and not result.skipped
+    return has_passed, "; ".join([f"{result.services:,} services", *parts])
 
 
 def _choose_share(wanted: float | None, progress: Console) -> tuple[float, Controller | None]:
