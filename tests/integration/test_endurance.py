@@ -18,4 +18,5 @@ def test_a_cluster_endures_ordinary_use(tmp_path):
     verdict = json.loads(subprocess.run(command, stdout=subprocess.PIPE).stdout)
     require_no_breaches(verdict["breaches"])
     assert [name for name in TURNOVERS if not verdict["figures"][name]] == []
+    assert verdict["figures"]["deleted keys"]
     assert verdict["figures"]["let calls expire"]["ok"]

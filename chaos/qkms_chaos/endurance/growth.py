@@ -3,6 +3,9 @@
 A load makes each figure swing, and caches fill at first. So the first quarter of the run is ignored, and each
 other quarter counts with its lowest sample. A leak raises that floor from each quarter to the next: 40, 70 and 100
 descriptors are a leak, while 40, 100 and 100 are a pool that has filled.
+
+The run deletes its keys, but two kinds of records must still pile up in a node. The ledger remembers each request
+for a day, and it keeps a small record of each deleted key for good. The memory that these explain is not counted.
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,10 +13,14 @@ from collections.abc import Mapping, Sequence
 Sample = Mapping[str, float]
 
 MEMORY = "MiB"
-REVISION = "revision"
+REQUESTS = "remembered requests"
+KEY_NAMES = "key names"
 TOLERANCES = {"descriptors": 30, "threads": 10, "tasks": 30, MEMORY: 32}
-MIB_PER_REVISION = 2 / 1024
-"""A change adds a remembered request and at most a key to the ledger, and snapshots and backups copy both."""
+KIB_PER_RECORD = {REQUESTS: 1.0, KEY_NAMES: 2.5}
+"""What `bench-capacity` measures for a request, with its part on disk, and for a key.
+
+Both include room for the copies that snapshots and backups make.
+"""
 QUARTERS = 4
 MIN_SAMPLES = 40
 """With fewer samples, bursts can hide the floor of a whole quarter."""
@@ -43,4 +50,6 @@ def find_leftovers(before: Sample, after: Sample) -> list[str]:
 
 
 def _discount_ledger(sample: Sample, name: str) -> float:
-    return sample[name] - (sample.get(REVISION, 0) * MIB_PER_REVISION if name == MEMORY else 0)
+    if name != MEMORY:
+        return sample[name]
+    return sample[name] - sum(sample.get(kind, 0) * kib for kind, kib in KIB_PER_RECORD.items()) / 1024

@@ -1,4 +1,11 @@
-"""Runs the clients and the mishaps against a deployment, and gives the verdict."""
+"""Runs the clients and the mishaps against a deployment, and gives the verdict.
+
+The run fails if a process ends, a log or a response shows an internal error, or a kind of client is not served at
+the end. It also fails if descriptors or tasks remain after the clients have left, or if `growth.py` finds a leak.
+
+Threads need not be released at rest. grpcio adds one whenever all are busy, as in a burst of handshakes, and ends
+one only after 20 idle seconds, so a node that never rests keeps them.
+"""
 
 import asyncio
 import gc
@@ -72,13 +79,15 @@ class _Run:
         self._on_progress = on_progress
         self._rng = random.Random(seed)  # noqa: S311
         self._samples = [take_samples(deployment)]
+        self._deleted_keys = 0
         self.outcomes = Outcomes(self._rng)
 
     async def apply_load(self, seconds: float) -> CheckResult:
         """Runs all activities for `seconds`, and then checks that each kind of client is served."""
         deployment = self._deployment
         async with AsyncClient(load_profile(deployment.layout.service_profile("payments"))) as service:
-            clients = SdkClients(deployment, service, self._rng).list_activities()
+            sdk = SdkClients(deployment, service, self._rng)
+            clients = sdk.list_activities()
             clients += ProtocolClients(deployment, self._rng).list_activities()
             mishaps = Mishaps(deployment, self._rng).list_activities()
             stop = asyncio.Event()
@@ -89,6 +98,7 @@ class _Run:
                 stop.set()
                 await running
             failures = await asyncio.gather(*map(self._wait_until_served, clients))
+        self._deleted_keys = sdk.deleted_keys
         return CheckResult("every kind of client is served at the end", list(filter(None, failures)))
 
     async def _sample_for(self, seconds: float) -> None:
@@ -143,6 +153,7 @@ class _Run:
         logged = self._deployment.world.logged()
         return {
             **{name: logged.count(f'"event": "{event}"') for name, event in TURNOVERS.items()},
+            "deleted keys": self._deleted_keys,
             **{name: _compare(first, self._samples[-1][name]) for name, first in self._samples[0].items()},
             **{name: dict(counts.most_common()) for name, counts in sorted(self.outcomes.counts.items())},
         }

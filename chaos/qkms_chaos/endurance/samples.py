@@ -8,12 +8,17 @@ import httpx
 
 from qkms_chaos.bench.measure.machine import memory
 from qkms_chaos.endurance.deployment import Deployment
-from qkms_chaos.endurance.growth import MEMORY, REVISION, Sample
+from qkms_chaos.endurance.growth import KEY_NAMES, MEMORY, REQUESTS, Sample
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, wait_for
 
 SCRAPE_S = 15.0
-_METRICS = {"qkms_tasks": "tasks", "qkms_ledger_revision": REVISION}
+_METRICS = {
+    "qkms_tasks": "tasks",
+    "qkms_ledger_revision": "revision",
+    'qkms_ledger_used{limit="max_requests"}': REQUESTS,
+    'qkms_ledger_used{limit="max_keys"}': KEY_NAMES,
+}
 
 
 def take_samples(deployment: Deployment) -> dict[str, Sample]:

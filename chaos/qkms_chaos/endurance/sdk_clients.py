@@ -3,15 +3,18 @@
 import asyncio
 import random
 from contextlib import suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 from qkms_chaos.endurance.deployment import KEY, Deployment
 from qkms_chaos.endurance.outcomes import Activity, require_equal
-from qkms_client import AsyncClient, AuditChain, Login, Profile, batch, load_profile
+from qkms_client import AsyncClient, AuditChain, Key, Login, Profile, VersionState, batch, load_profile
 from qkms_dev.cluster.logins import list_login_addresses
 
 PLAINTEXT = b"an ordinary record"
+PREFIX = "key-"
+LIFETIME = timedelta(seconds=20)
+"""A key lives for longer than a root, so that it is rewrapped before it is deleted."""
 
 
 class SdkClients:
@@ -23,6 +26,7 @@ class SdkClients:
         self._service = service
         self._leased = service.leased_key(KEY)
         self._rng = rng
+        self.deleted_keys = 0
 
     def list_activities(self) -> list[Activity]:
         """Returns the activities, which run side by side."""
@@ -31,6 +35,7 @@ class SdkClients:
             Activity(self._use_lease, 0.1),
             Activity(self._send_batch, 0.5),
             Activity(self._manage_key, 1.0),
+            Activity(self._delete_keys, 1.0),
             Activity(self._watch, 0.1),
             Activity(self._run_job, 0.3),
             Activity(self._log_in, 0.5),
@@ -55,10 +60,25 @@ class SdkClients:
                 raise result
 
     async def _manage_key(self) -> None:
-        name = f"key-{uuid4()}"
+        name = f"{PREFIX}{uuid4()}"
         await self._service.create_key(name)
         await self._service.rotate_key(name)
         await self._service.destroy_version(name, 1, grace=timedelta(seconds=5))
+
+    async def _delete_keys(self) -> None:
+        """Deletes all old keys, in whatever state an abandoned activity has left them."""
+        async for key in self._service.list_keys(prefix=PREFIX):
+            if key.create_time and key.create_time + LIFETIME < datetime.now(UTC):
+                await self._delete_key(key)
+
+    async def _delete_key(self, key: Key) -> None:
+        for version in await self._service.list_versions(key):
+            if version.state is VersionState.ACTIVE:
+                await self._service.disable_version(version)
+            if version.state not in (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED):
+                await self._service.destroy_version(version, grace=timedelta(0))
+        await self._service.delete_key(key)
+        self.deleted_keys += 1
 
     async def _watch(self) -> None:
         async with self._service.watch_keys() as events:

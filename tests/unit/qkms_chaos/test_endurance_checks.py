@@ -5,7 +5,7 @@ import random
 import pytest
 
 from qkms_chaos.checking.logs import check_logs
-from qkms_chaos.endurance.growth import find_leaks, find_leftovers
+from qkms_chaos.endurance.growth import KEY_NAMES, MEMORY, REQUESTS, find_leaks, find_leftovers
 from qkms_chaos.endurance.outcomes import Activity, Outcomes, Refused, WrongResponse
 from qkms_client import errors
 
@@ -23,12 +23,23 @@ def test_only_steady_growth_is_a_leak(name, values, leaks):
     assert bool(find_leaks([{name: value} for value in values for _ in range(5)])) is leaks
 
 
-@pytest.mark.parametrize(("revisions", "leaks"), [(100, True), (10_000, False)])
-def test_the_ledger_explains_some_memory(revisions, leaks):
-    assert (
-        bool(find_leaks([{"MiB": 20 * n, "revision": revisions * n} for n in range(4) for _ in range(10)]))
-        is leaks
-    )
+@pytest.mark.parametrize(
+    ("growth", "leaks"),
+    [
+        pytest.param({MEMORY: 20, REQUESTS: 30_000}, False, id="remembered requests"),
+        pytest.param({MEMORY: 20, KEY_NAMES: 10_000}, False, id="deleted keys"),
+        pytest.param({MEMORY: 60, REQUESTS: 30_000, KEY_NAMES: 10_000}, False, id="both"),
+        pytest.param({MEMORY: 20}, True, id="a process without a ledger"),
+        pytest.param({MEMORY: 20, REQUESTS: 400, KEY_NAMES: 60}, True, id="a leak in a short run"),
+        pytest.param({MEMORY: 40, REQUESTS: 10_000, KEY_NAMES: 1_500}, True, id="a leak in a long run"),
+        pytest.param({MEMORY: 20, "revision": 30_000}, True, id="changes that leave no record"),
+        pytest.param({"descriptors": 20, REQUESTS: 30_000}, True, id="records explain only memory"),
+    ],
+)
+def test_only_records_that_must_stay_explain_memory(growth, leaks):
+    """`growth` is that of each quarter of the run."""
+    samples = [{name: step * quarter for name, step in growth.items()} for quarter in range(4) for _ in range(10)]
+    assert bool(find_leaks(samples)) is leaks
 
 
 def test_descriptors_must_be_released_at_rest():
