@@ -1,4 +1,13 @@
-"""Checks the protocol models with ProVerif. docs/internals/protocol-models.md explains their marks.
+"""Checks the protocol models with ProVerif. docs/internals/protocol-models.md says how to install it.
+
+A comment before each query marks what ProVerif must do:
+
+    HOLDS    prove the query
+    FAILS    find an attack, which is a known limit
+    REACHED  find an honest run, which shows that the model is not stuck
+
+Each name in the brackets after a mark is a switch that must reverse the result. For example,
+`HOLDS [no_commitment]` also requires an attack on nodes that skip the root's commitment.
 
 Usage: python scripts/check_protocol_models.py [MODEL.pv ...]
 """

@@ -1,6 +1,12 @@
 """One cluster with every recommended protection lives through the manual, while a service runs (`make test-life`).
 
 The stages type the pages' own blocks. If a stage needs a step that its page lacks, fix the product or the page.
+
+1. Add a node, and replace one.
+2. Revoke stolen certificates, replace the shares, and replace the CA. Up to here, no call of the service may fail.
+3. Lose a site, continue alone, and grow back.
+4. Erase all machines, and restore with only what the manual says to keep.
+5. Let 93 days pass under libfaketime, and check the renewals and warnings.
 """
 
 from contextlib import ExitStack

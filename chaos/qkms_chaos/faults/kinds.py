@@ -1,6 +1,8 @@
 """The faults that can be injected into a cluster, one class each. Pure.
 
-A node may be given by its role, LEADER or FOLLOWER, which is resolved when the fault is injected.
+A node may be given by its role, LEADER or FOLLOWER, which is resolved when the fault is injected. While
+a KME is faulty, a schedule requests a new root, so that the fault has an effect. The steps that begin with `Await`
+hold the schedule until the cluster has reacted and served its clients.
 """
 
 import msgspec

@@ -4,7 +4,8 @@ A proxy carries both directions of the connections from one member to another. N
 the connections they dialed, so an ordered pair of nodes is the upstream of one proxy and the downstream of the
 other. The requests and answers of clients and KMEs are the two streams of one proxy.
 
-Toxiproxy drops no packets: a cut swallows the data, and healing closes the affected connections.
+Toxiproxy drops no packets: a cut swallows the data, and healing closes the affected connections. Faults
+apply to ordered pairs of members, including `clients`.
 """
 
 import sys

@@ -184,7 +184,13 @@ def run_command(
 ) -> None:
     """Run the scenario NAME on a fresh cluster; `qkms-chaos list` describes them.
 
-    Prints the schedule of faults first. --dir keeps it with the history of all operations.
+    Prints the schedule of faults first. --dir keeps the logs and these files:
+
+    \b
+      schedule.json  the faults; replay them with --schedule
+      history.jsonl  every operation with its times and response, without secrets
+      report.html    verdicts, a timeline, and availability during partitions
+      run.json       parameters, times and verdict, for cap-table
 
     \b
     Exit status: 0 held, 1 broken, 3 not possible on this machine, 4 undecided.

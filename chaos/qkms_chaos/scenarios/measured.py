@@ -1,4 +1,9 @@
-"""Scenarios with loads of their own, for measurements that the general load cannot provide; see `workload`."""
+"""Scenarios with loads of their own, for measurements that the general load cannot provide; see `workload`.
+
+`rotation-under-load` and `revocation-under-partition` get the general checks, except those of watches.
+`northbound-once` checks the keys delivered to encryptors. `backlog-catch-up` only measures, with one trial per ten
+seconds of its length. `overload` times the calls of other principals while one overloads the cluster.
+"""
 
 import time
 from collections import Counter

@@ -1,4 +1,8 @@
-"""Scenarios on the example topologies: a fibre is cut, or a whole site is lost."""
+"""Scenarios on the example topologies: a fibre is cut, or a whole site is lost.
+
+Each checks that writes go on and every key is used during the fault, that a root leaves a site only under a QKD
+key, and that it rotates once it has a path.
+"""
 
 import random
 from collections.abc import Iterator, Sequence

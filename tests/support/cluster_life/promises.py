@@ -1,4 +1,9 @@
-"""What must hold after every stage of the cluster's life. A new protection adds its check to `check`."""
+"""What must hold after every stage of the cluster's life. A new protection adds its check to `check`.
+
+- Every ciphertext decrypts, revoked certificates are refused, and one operator alone gets no plaintext.
+- Every node but the witness serves every listener, and the present shares open a new backup.
+- The root and the primary versions of the services' keys have grade QKD+PQC, and the status is OK.
+"""
 
 import base64
 import json

@@ -1,4 +1,9 @@
-"""Judges whether a program fares worse than with the older release, for `make compare`. Pure."""
+"""Judges whether a program fares worse than with the older release, for `make compare`. Pure.
+
+A run is worse than the old release's if its odds of losing a call more than double, or if its calls take 1.5 times
+as long and 20 ms longer. It is then repeated, and its row fails if it is worse three times before it has been no
+worse twice.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

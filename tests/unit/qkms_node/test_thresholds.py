@@ -1,6 +1,16 @@
 """Crosses the thresholds that a node reaches only after thousands of entries or many hours.
 
-docs/internals/testing.md lists the others, which the endurance run or the tests of their subjects cross.
+This file has the buckets of rate limits, old and idle gRPC connections, root envelopes, a long outage of backups,
+and partial and unchanged backup files. Other tests cross the other thresholds:
+
+- The endurance run: eviction of connections, handshake timeouts, snapshots, new link keys, retention of backups
+  and audit files, and renewal of leases.
+- The walks of mixed use with an odd seed, and this file, with the sizes in `small_caches.py`: full caches of
+  callers, decisions, revocations, routes, selected versions and HTTP/2 headers, and the SDK's further streams.
+- Mixed use and the ledger's models: expiry of tokens, logins, sessions, imports and remembered requests.
+- The tests of each subject: renewal of certificates and issuers' keys, unwrapped versions, weak certificates,
+  partners' keys, counted refusals, abandoned restores, the SDK's leases and lists of members, and the Kubernetes
+  plugin's keys.
 """
 
 import asyncio

@@ -38,6 +38,13 @@ EXIT_INTERRUPTED = 130
 def bench_consensus_command(as_json: bool, seconds: float, only: tuple[Part, ...]) -> None:
     """Measure consensus of three members on loopback, next to three etcd nodes if etcd is installed.
 
+    It measures the writes, reads, failover and recovery of the engine alone, without gRPC, policy, ledger or
+    audit. Three processes use mutual TLS, and sync before each acknowledgement. The leader's process generates
+    commands of 300 bytes, which every member must apply.
+
+    If `etcd` and `h2load` are installed (Debian: etcd-server, nghttp2-client), the etcd nodes alternate with ours
+    on the same disk. Their work differs: etcd serves gRPC without TLS, and stores each value.
+
     Works below the current folder: run it on the disk to be measured.
 
     \b
@@ -63,6 +70,9 @@ def bench_consensus_command(as_json: bool, seconds: float, only: tuple[Part, ...
 )
 def bench_snapshots_command(as_json: bool, records: int) -> None:
     """Measure how long snapshots of a large ledger block a member, and how much memory they take.
+
+    It writes, sends and installs the snapshot of a ledger that gets a write every 10 ms. It reports the memory,
+    the commit times and the engine's longest pause. When members share a disk, slow syncs can delay commits.
 
     Works below the current folder: run it on the disk to be measured.
 

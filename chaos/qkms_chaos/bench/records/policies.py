@@ -54,7 +54,8 @@ class PolicyCosts:
 def bench_policies_command(services: tuple[int, ...], as_json: bool) -> None:
     """Measure the cost of changing a policy, with a policy and a role for each service.
 
-    Runs a node's ledger and access decisions in this process, without network or disk.
+    Runs a node's ledger and access decisions in this process, without network or disk. It changes 200 policies
+    in turn, and after each change that service calls.
 
     \b
     example:  qkms-chaos bench-policies --services 100 --services 20000

@@ -1,4 +1,9 @@
-"""What a seed decides about a cluster before it starts: its size, network and configuration. Pure."""
+"""What a seed decides about a cluster before it starts: its size, network and configuration. Pure.
+
+A plan has 1 to 7 nodes, and a lasting round trip of up to 300 ms between sites. It also has the protocol and the
+quirks of the KMEs. In half of the seeds, and by default in directed cases, KMEs speak the plain standard, and
+nodes read the QBER from a separate gauge, if at all.
+"""
 
 import random
 from collections.abc import Mapping

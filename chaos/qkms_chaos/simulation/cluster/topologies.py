@@ -1,4 +1,7 @@
-"""Draws the sites and links of a cluster. All sites with nodes that hold roots are connected. Pure."""
+"""Draws the sites and links of a cluster. All sites with nodes that hold roots are connected. Pure.
+
+A cluster may have a witness. Its sites and links are declared or discovered. A site has one KME, or one per link.
+"""
 
 import random
 from itertools import combinations, pairwise

@@ -10,6 +10,10 @@ Alice's bits and everything she publishes come from the operating system; only n
 generator, which the operating system seeds. The authentication keys begin with a secret that both parties get at
 each start. When they are exhausted, there are no more keys until the next start. Times are seconds of one
 monotonic clock.
+
+A block holds the pulses of `block_s`. Unlike with the model `rates`, a short disturbance does not cost the block
+if the bounds still hold. The reported QBER and rate are those of the last block. The secret lasts for 1,024 failed
+blocks.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""Draws the episodes of a run from a random subset of their kinds, so that rare combinations get their turn."""
+"""Draws the episodes of a run from a random subset of their kinds, so that rare combinations get their turn.
+
+A kind with the weight 0 is a special episode, which is added to a share of the runs. A slow disk delays only the
+syncs of Raft and of the audit log.
+"""
 
 import random
 from collections.abc import Awaitable, Callable

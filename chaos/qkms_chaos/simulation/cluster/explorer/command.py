@@ -28,7 +28,32 @@ def explore(
     """Play every short sequence of membership commands with one mishap, in a simulated cluster.
 
     After each sequence, an operator follows the manual, and the cluster must become healthy. Exit status 1 on any
-    breach. Without START, it explores from every start. docs/internals/simulation.md lists the starts and steps.
+    breach. Without START, it explores from every start.
+
+    \b
+    starts:
+      one         one voter and a learner
+      moved       the same, after the founder has left
+      three       three voters in one site
+      witness     two sites and a witness
+      passphrase  like witness, with typed passphrases
+      qkd         like witness, with KMEs
+      growing     like witness, with a learner
+      elected     like witness, just after its first election
+      raised      like witness, just after it has got its version
+      founded     like witness, just after it has got its members
+
+    \b
+    steps, in which a number names a node:
+      add:4, promote:4, remove:1, transfer:2, replace:2:4
+                  the operator runs that command
+      rotate      the operator rotates the root
+      crash:1     the node is killed, and returns after a second
+      stop:1      the node is killed, and returns after the last step
+      lose:1      the node is killed, and never returns
+      wipe:1      the node is rebuilt with an empty disk
+      cut:1       a partition isolates the node
+      split       a partition separates two sites that both reach the witness
 
     \b
     examples:
@@ -44,7 +69,7 @@ def explore(
         raise click.UsageError(f"START must be one of {', '.join(STARTS)}")
     for step in steps:
         if start and not is_step(step, STARTS[start].plan):
-            raise click.UsageError(f"{step} is no step in the cluster {start}; see docs/internals/simulation.md")
+            raise click.UsageError(f"{step} is no step in the cluster {start}; --help lists the steps")
     first = [Sequence(name, steps, seed) for name in ([start] if start else STARTS)]
     counts = Counter[str]()
     with start_workers(workers) as pool:

@@ -1,4 +1,8 @@
-"""The general workload: sets up keys and permissions, runs the services, and checks their data at the end."""
+"""The general workload: sets up keys and permissions, runs the services, and checks their data at the end.
+
+There is a service at each node, and one that roams. Because faults overlap, an error that asks for a retry is
+accepted, except beside a lost minority.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
