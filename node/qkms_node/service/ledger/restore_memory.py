@@ -12,8 +12,6 @@ from qkms_node.ledger.store.tables import encode
 BASE_BYTES = 170 << 20
 PER_ENCODED_BYTE = 3
 PER_RECORD = 500
-PER_REQUEST = 2_000
-"""Remembered requests are on disk, so they are not sampled."""
 PER_SCHEDULED = 400
 SAMPLE = 200
 """A table's order follows a hash of its keys, so its first records stand for all."""
@@ -21,7 +19,9 @@ SAMPLE = 200
 
 def estimate_restore_bytes(state: State) -> int:
     """Returns the peak memory of the restoring node. Its cost does not grow with the ledger."""
-    total = BASE_BYTES + PER_REQUEST * len(state.requests) + PER_SCHEDULED * len(state.due)
+    total = BASE_BYTES + PER_SCHEDULED * len(state.due)
+    # Remembered requests are never decoded. They are not sampled, because one takes from 100 bytes to 500 KB.
+    total += PER_ENCODED_BYTE * state.requests.size
     for name, table in state.tables():
         if table and name not in ("requests", "restore_parts"):
             sample = list(islice(table.values(), SAMPLE))
