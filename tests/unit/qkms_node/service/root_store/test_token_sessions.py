@@ -195,6 +195,24 @@ async def test_unanswered_pin_is_sent_again_only_if_the_token_has_accepted_it(tm
     roots.wipe()
 
 
+def test_a_token_that_hangs_at_a_boot_gets_its_accepted_pin_again_at_the_next_start(tmp_path, hsm, monkeypatch):
+    shorten_wait_for_the_pin(monkeypatch)
+    open_store(tmp_path, hsm.section).wipe()
+    hsm.hang()
+    with pytest.raises(RootStoreError, match="has not responded"):
+        open_store(tmp_path, hsm.section)
+    hsm.recover()
+    roots = open_store(tmp_path, hsm.section)
+    assert not roots.sealed
+    roots.wipe()
+
+    hsm.section.secret_file.touch()
+    hsm.hang()
+    assert "does not send it again" in open_store(tmp_path, hsm.section).reason, "a new PIN may be wrong"
+    hsm.recover()
+    assert open_store(tmp_path, hsm.section).sealed
+
+
 async def test_store_logs_in_again_after_a_call_that_never_returns(tmp_path, hsm, monkeypatch):
     roots = open_store(tmp_path, hsm.section)
     stuck = roots._seal._worker.process
