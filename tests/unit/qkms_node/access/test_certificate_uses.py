@@ -183,3 +183,17 @@ def test_a_use_after_a_pause_is_recorded_at_once_but_never_ahead_of_the_ledger(l
     lives.world.do(c.RecordCertificates("node-1", (), ((own.fingerprint, 2**47), ("unknown", 1))))
     lives.world.do(c.RecordCertificates("node-1", (), ((own.fingerprint, 1),)))
     assert [each.used_ms for each in lives.state.certificates.values()] == [lives.state.time_ms - 1]
+
+
+def test_a_large_inventory_is_searched_in_parts_and_changes_come_first(lives, monkeypatch):
+    monkeypatch.setattr("qkms_node.access.expiring_clients.SEARCHED_AT_ONCE", 3)
+    issued = [lives.issue(f"{DATABASE}-{number}") for number in range(10)]
+    for each in issued:
+        lives.use(each)
+    clients = ExpiringClients()
+    assert announced(lives.on(70), clients) == [each.serial for each in issued[:3]]
+    lives.use(lives.renew_with_ca(issued[0]))
+    assert announced(lives, clients) == [each.serial for each in issued[1:5]]
+    clients.search(lives.state)
+    assert announced(lives, clients) == [each.serial for each in issued[1:]]
+    assert announced(lives.on(71), clients) == [each.serial for each in issued[1:]], "a new search hides nothing"
