@@ -66,12 +66,14 @@ class KeyHandlers(Handlers):
         size = fields.page_size(request.page_size)
         after = paging.after(request, request.page_token)
         passing = key_fields.key_filter(request.filter)
-        records = await self._keys.page(caller.principal, passing, after, size, wanted)
-        return pb.ListKeysResponse(
+        records, revision = await self._keys.page(caller.principal, passing, after, size, wanted)
+        response = pb.ListKeysResponse(
             header=self._headers.make(wanted),
             keys=[messages.key(r, self._keys.find_first) for r in records],
             next_page_token=paging.token(request, records[-1].key_id) if len(records) == size else "",
         )
+        response.header.revision = revision
+        return response
 
     @read("keys.get", cost=fields.estimate_page)
     async def ListVersions(self, caller: Caller, request: pb.ListVersionsRequest) -> pb.ListVersionsResponse:

@@ -22,6 +22,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.api.convert.header import Headers
 from qkms_node.config.sections import Rule
 from qkms_node.ledger import commands
+from qkms_node.service.keys import lifecycle
 from qkms_node.service.keys.watch import token
 from qkms_node.service.ledger.freshness import Freshness
 
@@ -88,6 +89,50 @@ async def test_a_response_does_not_name_a_revision_that_was_applied_while_it_was
         assert (await stub.Encrypt(encrypt)).header.revision == before
         consensus.join()
         assert await reason(stub.Encrypt(ENCRYPT)) == "KEY_DISABLED"
+
+
+@pytest.mark.parametrize("level", [common_pb2.STALE_OK, common_pb2.LINEARIZABLE], ids=["at once", "after a wait"])
+async def test_a_read_of_a_record_names_the_revision_of_that_record(node, monkeypatch, level):
+    disable = commands.encode_command(commands.DisableKey(request(), "cards"))
+    consensus = threading.Thread(target=asyncio.run, args=(node.replica.propose(disable, 1),))
+    make = Headers.make
+
+    def make_late(*arguments):
+        consensus.start()
+        consensus.join(0.2)
+        return make(*arguments)
+
+    async with node.channel() as channel:
+        stub = key_pb2_grpc.KeyServiceStub(channel)
+        get = key_pb2.GetKeyRequest(name="keys/cards", consistency=common_pb2.Consistency(level=level))
+        before = await stub.GetKey(get)
+        with monkeypatch.context() as patched:
+            patched.setattr(Headers, "make", make_late)
+            during = await stub.GetKey(get)
+        consensus.join()
+        assert (during.header.revision, during.key) == (before.header.revision, before.key)
+        assert (await stub.GetKey(get)).key != before.key
+
+
+async def test_a_page_that_takes_several_scans_names_the_revision_of_the_first(node, monkeypatch):
+    disable = commands.encode_command(commands.DisableKey(request(), "cards"))
+    scan = lifecycle.scan
+
+    def scan_and_disable(*arguments):
+        found = scan(*arguments)
+        if found.keys:
+            changes.append(asyncio.create_task(node.replica.propose(disable, 1)))
+        return found
+
+    async with node.channel() as channel:
+        stub = key_pb2_grpc.KeyServiceStub(channel)
+        before = await stub.ListKeys(key_pb2.ListKeysRequest())
+        changes = []
+        monkeypatch.setattr("qkms_node.service.keys.listing.MAX_SCANNED", 1)
+        monkeypatch.setattr(lifecycle, "scan", scan_and_disable)
+        during = await stub.ListKeys(key_pb2.ListKeysRequest())
+        await asyncio.gather(*changes)
+        assert (during.header.revision, during.keys) == (before.header.revision, before.keys)
 
 
 async def test_sdk_retries_a_refusal_from_before_its_own_write(node):
