@@ -184,9 +184,8 @@ class Backup:
             if not _would_expose(state, key):
                 return
             # A backup that is going to fail exposes nothing.
-            for root in state.roots.values():
-                if root.state in IN_USE:
-                    self._roots.root(root)
+            for root in state.roots.list_in_use():
+                self._roots.root(root)
         request_id = str(uuid.uuid4())
         await self._proposer.execute(ExposeRoots(make_request(request_id, principal, "ExposeRoots", b"")))
         log.warning("backup.exposes_roots", principal=principal)

@@ -147,8 +147,8 @@ def describe_keys(epoch: int, count: int, key_ids: list[str]) -> str:
 def _find_end_ms(state: State) -> int:
     """When the first root after the exposed ones became active; 0 if none has, or none is exposed."""
     exposed = exposure.find_exposed_epoch(state)
-    later = (root.activate_ms for root in state.roots.values() if root.epoch > exposed and root.activate_ms)
-    return min(later, default=0) if exposed else 0
+    later = map(state.roots.get, range(exposed + 1, state.last_epoch + 1) if exposed else ())
+    return next((root.activate_ms for root in later if root and root.activate_ms), 0)
 
 
 def _is_exposed(roots: Mapping[int, RootRecord], version: VersionRecord, end_ms: int) -> bool:

@@ -17,6 +17,7 @@ from qkms_node.ledger.access.records import GrantRecord, RoleRecord, TokenRecord
 from qkms_node.ledger.certificates.records import CertificateRecord
 from qkms_node.ledger.commands import AdvanceTime, encode_command
 from qkms_node.ledger.keys.records import KeyRecord
+from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.queues import Queue
 from qkms_node.service.maintenance.loop import _mark
@@ -25,6 +26,7 @@ pytestmark = pytest.mark.node
 
 HINTS = typing.get_type_hints(State) | {
     "keys": dict[str, KeyRecord],
+    "roots": dict[int, RootRecord],
     "roles": dict[str, RoleRecord],
     "grants": dict[str, GrantRecord],
     "tokens": dict[str, TokenRecord],
