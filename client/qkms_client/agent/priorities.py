@@ -4,7 +4,7 @@ import re
 from syslog import LOG_ERR, LOG_INFO, LOG_WARNING
 
 _FIRST_WORD = re.compile(rb'(?:\{"time": "[^"]*", "event": ")?([\w-]+)[":]')
-_WARNINGS = {b"attempt_failed", b"dropped", b"offline", b"refused", b"restored", b"waiting", b"warning"}
+_WARNINGS = set(b"attempt_failed dropped offline refused restored unprotected waiting warning".split())
 _ERRORS = {b"log_dropped", b"unfinished", b"unhealthy", b"error", b"qkms", b"qkms-agent"}
 """Events, and the words with which an error message begins."""
 

@@ -3,10 +3,12 @@
 import base64
 import json
 import os
+import re
 import secrets
 import shutil
 import socket
 import subprocess
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass, replace
@@ -16,9 +18,14 @@ import pytest
 
 from networks import namespaces
 from networks.namespaces import Host, two_hosts
+from qkms_client.agent import installer
+from qkms_client.agent.events import Reporter
+from qkms_client.agent.rotation import AgreedKey, Turn
+from qkms_client.agent.wireguard import WireGuardTarget
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
 from real_clusters import agents
+from runbooks.walkthrough import read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -192,6 +199,67 @@ def test_a_key_that_a_reload_removed_is_put_back(healthy: World, tunnel: Sequenc
         assert agreed(tunnel) == key
         wait_for("both agents to report it", lambda: told(logs, "had no pre-shared key"), WAITS_S)
     assert key not in "".join(log.read_text() for log in logs)
+
+
+def reboot(tunnel: Sequence[End], *, with_keys: bool) -> None:
+    """Loads each end's file, which ends the session. `with_keys`: the files have what the guide asks for."""
+    [addition] = read_blocks("integrations/tunnels.md", "WireGuard")
+    for end in tunnel:
+        text = re.sub("PresharedKey.*\n", "", end.host.run("wg", "showconf", end.interface))
+        if with_keys:
+            text = text.replace("[Peer]\n", re.sub("KEY_OF_.*", end.host.run("wg", "genpsk"), addition))
+        end.host.run("wg", "setconf", end.interface, "/dev/stdin", data=text.encode())
+
+
+def test_no_traffic_passes_after_a_reboot_until_the_agents_have_a_key(
+    healthy: World, tunnel: Sequence[End], tmp_path: Path
+) -> None:
+    one, other = tunnel
+    logs = tmp_path / "one", tmp_path / "other"
+    reboot(tunnel, with_keys=True)
+    assert not one.host.reaches(other.inside, 1)
+    period = agents.long_period()
+    with (
+        agent(healthy, one, other, ("ledger", "payments"), logs[0], period=period),
+        agent(healthy, other, one, ("payments", "ledger"), logs[1], period=period),
+    ):
+        wait_for("both agents to report a key", lambda: told(logs, "installed"), WAITS_S)
+        wait_for("an answer under that key", lambda: pinged(other, one), WAITS_S)
+    assert "unprotected" not in logs[0].read_text() + logs[1].read_text()
+
+
+def test_a_key_is_not_reported_as_installed_while_a_session_without_one_goes_on(
+    tunnel: Sequence[End], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, other = tunnel
+    monkeypatch.setattr(installer, "CHECK_S", 0)
+    monkeypatch.setattr(installer, "SWITCHING_CHECK_S", 0)
+    key = AgreedKey("a-b/1.0", secrets.token_bytes(32), "PQC")
+    events: list[str] = []
+    reporter = Reporter("a-b", lambda event, **fields: events.append(f"{event} {fields.get('problem')}"))
+    # The control sockets of wireguard-go are the same in every namespace.
+    target = WireGuardTarget(one.interface, other.public_key)
+    agent_of_one = installer.Installer(target, reporter)
+    reboot(tunnel, with_keys=False)
+    wait_for("an answer without a key", lambda: pinged(one, other), WAITS_S)
+    agent_of_one.check()
+    assert re.fullmatch("unprotected .* a different one at each end", *events)
+
+    for each in (replace(key, key=bytes(range(32))), key):  # the session survives a rotation too
+        agent_of_one.install(each, Turn(1), begins=True)
+        agent_of_one.activate()
+        agent_of_one.check()
+    assert re.fullmatch("unprotected .* ends within three minutes", *events[1:])
+    with monkeypatch.context() as later:
+        later.setattr("qkms_client.agent.wireguard.SESSION_S", 0)
+        assert target.activate(begins=True), "an idle tunnel has no further handshake"
+
+    time.sleep(1)  # `wg` gives a handshake's time in seconds
+    reboot([other], with_keys=False)
+    WireGuardTarget(other.interface, one.public_key).install(key)
+    wait_for("a handshake under the key", lambda: pinged(other, one), WAITS_S)
+    agent_of_one.check()
+    assert events[2:] == ["installed None"]
 
 
 def test_a_mistyped_key_creates_no_peer_and_is_reported(
