@@ -18,6 +18,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import click
+from msgspec.structs import replace
 from rich.console import Console
 from rich.table import Table
 
@@ -64,6 +65,12 @@ def _versions() -> Iterator[c.AnyCommand]:
         yield fill.rotate("rotated", number, number, 1)
 
 
+def _deleted_keys() -> Iterator[c.AnyCommand]:
+    for name in map(fill.key_id, count()):
+        yield replace(fill.create(name, 1), new=None)
+        yield c.DeleteKey(fill.request("delete", name), name)
+
+
 def _sessions() -> Iterator[c.AnyCommand]:
     return (next(fill.session(f"{number:032x}")) for number in count())
 
@@ -73,11 +80,13 @@ KINDS: dict[str, Callable[[], Iterator[c.AnyCommand]]] = {
     "key": _keys,
     "further version": _versions,
     "offered session": _sessions,
+    "deleted key": _deleted_keys,
 }
+COMMANDS_PER_RECORD = {"deleted key": 2}
 
 
 def measure(kind: str, records: int, folder: str) -> list[Row]:
-    """Applies `records` commands. Call it in a new process."""
+    """Creates `records` records. Call it in a new process."""
     state = State(requests=Queue(RequestRecord, Scratch(Path(folder)).keep))
     for command in (*fill.root(), *islice(_requests(), EVENT_HISTORY)):
         apply(state, command, BEGIN_MS)  # fills the event history, whose size is constant
@@ -86,9 +95,11 @@ def measure(kind: str, records: int, folder: str) -> list[Row]:
     gc.collect()
     empty = _resident()
     since = time.process_time()
-    for number, command in zip(range(1, records + 1), KINDS[kind](), strict=False):
-        outcome = apply(state, command, BEGIN_MS + number // 10)
-        assert not outcome.code, outcome
+    commands = KINDS[kind]()
+    for number in range(1, records + 1):
+        for command in islice(commands, COMMANDS_PER_RECORD.get(kind, 1)):
+            outcome = apply(state, command, BEGIN_MS + number // 10)
+            assert not outcome.code, outcome
         if number % step == 0:
             spent = time.process_time() - since
             rows.append(Row(kind, number, (_resident() - empty) / number, spent / step * 1e6))
