@@ -24,6 +24,10 @@ def test_a_node_that_is_gone_leaves_nothing_behind_and_is_not_retried_without_a_
     assert routes.choose(0.0, mutation=False, only="node-1").wait == 0
 
 
+def test_a_client_that_waits_for_its_login_uses_no_node():
+    assert Router(Nodes({})).list_used(0.0) == set()
+
+
 def test_a_mutation_prefers_the_leader_and_a_read_does_not() -> None:
     routes = router()
     routes.record_leader("node-3", 5)
