@@ -88,19 +88,32 @@ class Dialler(ClientState, ABC):
         self._look_for_changes(now)
         return self._connections.take_expired(self._rules.nodes, now, self.profile.timeout_s)
 
-    def _connect(self, name: str, timeout: float) -> Dialling[Any]:
-        """Returns the channel to a node's main port. Raises NotSent."""
-        now = time.monotonic()
+    def _find_node(self, name: str, address: str, now: float) -> Node:
+        """Looks for a changed profile, and returns a node's record. Raises NotSent if it is gone or has moved.
+
+        `address` is the one that the caller has checked; by default, the node's address until now.
+        """
+        address = address or self._rules.nodes[name].address
         self._renew(now)
         node = self._rules.nodes[name]
         if not node.address:
             raise NotSent(f"{name} is neither in the profile nor a member any more")
+        if node.address != address:
+            raise NotSent(f"the address of {name} changed before the request was sent")
+        return node
+
+    def _connect(self, name: str, timeout: float, address: str = "") -> Dialling[Any]:
+        """Returns the channel to a node's main port. Raises NotSent, as `_find_node` does too."""
+        now = time.monotonic()
+        node = self._find_node(name, address, now)
         port, failure = node.main, node.main.failure
         if port.channel is None:
             yield Share(port, partial(self._open_main, node), now + timeout)
         # A signal handler cannot wait for the check that it has interrupted.
         if port.channel is None and port.failure is failure and (left := now + timeout - time.monotonic()) > 0:
             yield from self._open_main(node, left)
+        if node is not self._rules.nodes[name]:
+            raise NotSent(f"the profile or the address of {name} changed while connecting")
         if node.main.channel is not None:
             return node.main.channel
         if port.failure is None or port.failure is failure:

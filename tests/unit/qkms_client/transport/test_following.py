@@ -33,6 +33,7 @@ pytestmark = pytest.mark.slow
 LIST = "ClusterService/ListEndpoints"
 GET = "KeyService/GetKey"
 CREATE = "KeyService/CreateKey"
+ENCRYPT = "CryptoService/Encrypt"
 
 
 class Advertised:
@@ -167,6 +168,67 @@ async def test_a_remembered_or_named_member_of_another_cluster_gets_no_calls(
     with pytest.raises(errors.Unavailable):
         await open_sdk(load_profile(path))("create_key", "k", timeout=patient(1))
     assert {path for path, _ in cluster.nodes["node-2"].calls} == {f"/qkms.v1.{LIST}"}
+
+
+async def test_a_member_that_names_its_new_address_is_checked_there_too(
+    cluster, advertised, kind, open_sdk, tmp_path, monkeypatch
+):
+    end_at_once(monkeypatch)
+    path = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml")
+    advertised.change(node_1=cluster.endpoints["node-1"], node_2=cluster.endpoints["node-2"])
+    first = Sdk(load_profile(path), kind)
+    await find_server(first)
+    await first.close()
+    await cluster.stop("node-1")
+    await cluster.serve("node-3", cluster.authority.issue(Identity("node", "node-2")))
+    advertised.cluster_ids["node-3"] = "other"
+    advertised.change(node_1=cluster.endpoints["node-1"], node_2=cluster.endpoints["node-3"])
+    with pytest.raises(errors.Unavailable):
+        await open_sdk(load_profile(path))("create_key", "k", timeout=patient(1))
+    assert cluster.nodes["node-2"].requests(LIST)
+    assert not cluster.total(CREATE)
+
+
+async def test_a_new_address_in_the_profile_gets_no_secret_before_it_has_named_its_site(
+    cluster, advertised, open_sdk, tmp_path, monkeypatch
+):
+    def write(node):
+        profile = replace(cluster.profile(), endpoints={"kms": cluster.endpoints[node]})
+        path = write_profile(profile, tmp_path / "new.toml")
+        path.write_text(f'site = "node-1"\nleave_site = false\npin_endpoints = true\n{path.read_text()}')
+        return path.rename(tmp_path / "profile.toml")
+
+    for name, node in cluster.nodes.items():
+        listed = advertised.list_endpoints(name)
+        for each in listed.endpoints:
+            each.site = each.node_id
+            each.site_declared = True
+        node.on(LIST, cluster_pb2.ListEndpointsRequest, lambda *_, made=listed: made)
+        encrypted = crypto_pb2.EncryptResponse(header=advertised.make_header(name))
+        node.on(ENCRYPT, crypto_pb2.EncryptRequest, lambda *_, made=encrypted: made)
+    end_at_once(monkeypatch)
+    sdk = open_sdk(load_profile(write("node-1")))
+    await sdk("encrypt", "k", b"secret")
+    write("node-2")
+    with pytest.raises(errors.Unavailable):
+        await sdk("encrypt", "k", b"secret", timeout=patient(1))
+    assert not cluster.nodes["node-2"].requests(ENCRYPT)
+
+
+async def test_a_call_is_retried_if_the_profile_changes_just_after_it_has_connected(
+    cluster, advertised, open_sdk, monkeypatch
+):
+    end_at_once(monkeypatch)
+    sdk = open_sdk(select(cluster, "node-1"))
+    open_main = sdk.client._open_main
+
+    def open_and_change(node, timeout):
+        yield from open_main(node, timeout)
+        del sdk.client._open_main
+        sdk.client._use_endpoints()
+
+    sdk.client._open_main = open_and_change
+    assert await find_server(sdk) == "node-1"
 
 
 @pytest.mark.parametrize("left", ["another cluster", "damage"])
