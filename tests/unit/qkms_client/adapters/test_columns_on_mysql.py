@@ -8,7 +8,7 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy import orm
 from sqlalchemy.dialects import mysql
-from sqlalchemy.exc import DataError, IntegrityError
+from sqlalchemy.exc import DataError, IntegrityError, OperationalError
 
 from basics.unique_keys import create_key
 from qkms_client.sqlalchemy import EncryptedString, Reencryption, blind_index, reencrypt
@@ -103,6 +103,49 @@ def test_no_kind_of_write_stores_a_cut_cell(db):
         assert long not in str(caught.value)
     assert db.run(users.select()) == [(1, FITS)]
     db.run(wide.insert().from_select(["email"], sa.select(users.c.email)))
+
+
+@pytest.mark.parametrize("table", ["users", "columns"])  # The look-up's own SQL has the second name.
+def test_a_user_who_may_only_insert_stores_what_fits(db, table):
+    users = db.define(table, "varbinary(130)")
+    db.run(f"CREATE USER {db.name}@localhost")
+    db.run(f"GRANT INSERT ON {db.name}.* TO {db.name}@localhost")
+    with sa.create_engine(db.engine.url.set(username=db.name), poolclass=sa.NullPool).begin() as connection:
+        connection.execute(users.insert().values(email=FITS))
+        with pytest.raises(DataError):
+            connection.execute(users.insert().values(email=FITS + "a"))
+        with pytest.raises(OperationalError, match="denied"):
+            connection.execution_options(schema_translate_map={None: "mysql"}).execute(
+                users.insert().values(email=FITS)
+            )
+    assert db.run(users.select()) == [(1, FITS)]
+
+
+@pytest.mark.parametrize("charset", ["utf8mb4", "latin1"])
+def test_a_connection_that_returns_names_as_bytes_has_every_check(db, charset):
+    users = db.define("users", "varbinary(130), geändert datetime ON UPDATE CURRENT_TIMESTAMP")
+    db.run("INSERT INTO users (email, geändert) VALUES ('ada', '2020-01-01')")
+    db.run("CREATE TRIGGER harmless BEFORE UPDATE ON users FOR EACH ROW SET new.id = new.id")
+    url = db.engine.url.update_query_dict({"use_unicode": "0", "charset": charset, "binary_prefix": "1"})
+    engine = sa.create_engine(url, poolclass=sa.NullPool)
+    with engine.begin() as connection, pytest.raises(DataError):
+        connection.execute(users.insert().values(email=FITS + "a"))
+    assert reencrypt(engine, users.c.email, from_plaintext=True, allowed_triggers=["harmless"]).rewritten == 1
+    assert db.run("SELECT year(geändert) FROM users") == [(2020,)]
+
+
+def test_a_literal_is_written_only_to_a_column_that_holds_every_value(db):
+    narrow = db.define("narrow", "varbinary(130)")
+    wide = db.define("wide", "mediumblob")
+    long = FITS + "a"
+    literal = sa.bindparam("new", long, narrow.c.email.type, literal_execute=True)
+    for write in [narrow.insert(), narrow.update()] * 2:  # compiled, then cached
+        with pytest.raises(DataError, match=r"narrow\.email is varbinary\(130\).*literal_execute") as caught:
+            db.run(write.values(email=literal))
+        assert long not in str(caught.value)
+    db.run(wide.insert().values(email=literal))
+    db.run(narrow.insert().values(id=sa.bindparam("id", 1, literal_execute=True), email=FITS))
+    assert db.run(wide.select()) + db.run(narrow.select()) == [(1, long), (1, FITS)]
 
 
 def test_the_orm_stores_no_cut_cell_in_a_translated_schema(db):
