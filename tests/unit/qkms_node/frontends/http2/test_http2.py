@@ -7,6 +7,7 @@ import struct
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+import hpack
 import pytest
 
 from protocols.http2_connection import HEADERS, Echo, Wire, begun, content, literal, request
@@ -35,6 +36,21 @@ async def test_responses_wait_for_the_peers_window() -> None:
     ending = wire.frames()
     assert (got + content(ending, 1))[5:] == body
     assert ending[-2][:3] == (f.Type.HEADERS, f.Flag.END_STREAM | f.Flag.END_HEADERS, 1) or ending[-1][2] == 1
+
+
+@pytest.mark.parametrize("kind", ["response", "refusal", "not gRPC"])
+async def test_the_first_headers_confirm_a_lower_table_size(kind: str) -> None:
+    """RFC 7541, section 4.2."""
+    connection, wire, echo = begun({f.Setting.HEADER_TABLE_SIZE: 0})
+    echo.unserved = lambda _: "not here" if kind == "refusal" else ""
+    sent = request(1, b"a")
+    connection.data_received(
+        sent.replace(b"application/grpc", b"application/json") if kind == "not gRPC" else sent
+    )
+    decoder = hpack.Decoder()
+    decoder.max_allowed_table_size = 0
+    first, *_ = [dict(decoder.decode(block)) for type_, _, _, block in wire.frames() if type_ == f.Type.HEADERS]
+    assert (first[":status"] == "415", "grpc-status" in first) == (kind == "not gRPC", kind == "refusal")
 
 
 async def test_frames_may_arrive_in_any_pieces() -> None:
