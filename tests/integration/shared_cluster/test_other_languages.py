@@ -9,7 +9,8 @@ import time
 import uuid
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import grpc
@@ -18,7 +19,7 @@ from google.rpc import status_pb2
 
 from networks.wiretap import X25519MLKEM768, Wiretap, negotiated_group
 from qkms.addresses import split_address
-from qkms.pki.development import Identity
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import key_pb2_grpc
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
@@ -32,6 +33,29 @@ PREPARE, *BLOCKS = re.findall(r"```bash\n(.*?)```", (ROOT / "docs/develop/grpc.m
 EXAMPLES = dict(zip(("go", "node"), BLOCKS, strict=True))
 PATH = f"{os.environ['PATH']}:{ROOT / '.tools/bin'}"
 PAST_THE_DEADLINE_S = 3600
+
+# Services that copy the client, and make a call for each line of their input. That in Go ignores the line.
+GO_SERVICE = """
+func main() {
+	connection, err := connect(strings.Split(os.Args[1], ","), os.Args[2], os.Args[3], os.Args[4])
+	check(err)
+	for line := ""; ; {
+		_, err := fmt.Scanln(&line)
+		check(err)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		_, err = qkms.NewCryptoServiceClient(connection).RandomBytes(ctx, &qkms.RandomBytesRequest{Length: 1})
+		cancel()
+		fmt.Println(strings.ReplaceAll(fmt.Sprint(err), "<nil>", "ok"))
+	}
+}
+"""
+NODE_SERVICE = """
+const cluster = new Cluster(process.argv[2].split(","), ...process.argv.slice(3));
+for await (const line of (await import("node:readline")).createInterface({ input: process.stdin })) {
+  const [service, method, request] = eval(line);
+  console.log(await cluster.call(service, method, request, Date.now() + 60000).then(() => "ok", String));
+}
+"""
 
 
 def require(*programs):
@@ -67,6 +91,34 @@ class Example:
         script = f'{PREPARE.replace("make protos", "")}{enter}\n{last} "$@"'
         options += ("--nodes", ",".join(nodes)) if nodes else ()
         return run("bash", "-ec", script, "bash", *options, folder=self._folder, status=status)
+
+    def build_service(self):
+        """Builds a lasting program around the example's client, and returns its command."""
+        folder = self._folder / "examples" / self.language
+        if self.language == "go":
+            source = (folder / "main.go").read_text().replace("func main()", "func example()")
+            (folder / "bin/service.go").write_text(source + GO_SERVICE)
+            run("go", "build", "-o", "bin/service", "bin/service.go", folder=folder)
+            return [folder / "bin/service"]
+        source, _ = (folder / "main.mjs").read_text().split("const names =")
+        (folder / "service.mjs").write_text(source + NODE_SERVICE)
+        return [shutil.which("node", path=PATH), folder / "service.mjs"]
+
+
+@contextmanager
+def serve(program, nodes, files):
+    """Runs a service. Yields a function that has it make a call, and returns "ok" or the error."""
+
+    def call(line='["CryptoService","RandomBytes",{length:1}]'):
+        print(line, file=process.stdin, flush=True)
+        return process.stdout.readline().strip()
+
+    command = [*program, ",".join(nodes), files.ca, files.certificate, files.private_key]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield call
+        finally:
+            process.kill()
 
 
 @pytest.fixture(scope="module", params=EXAMPLES)
@@ -120,6 +172,24 @@ def nodes(healthy):
 
 def test_the_documented_commands_work(example):
     assert example.printed.endswith(f"created keys/from-{example.language}, replayed: false\ndecrypted hello\n")
+
+
+def test_a_service_loses_no_call_through_a_renewal(example, healthy, nodes, tmp_path):
+    shutil.copytree(healthy.cluster.authority.certificate_path.parent, tmp_path / "pki")
+    authority = DevelopmentPki(tmp_path / "pki")  # The other tests keep their files.
+    payments = Identity("service", "payments")
+    program = example.build_service()
+    end = datetime.now(UTC) + timedelta(seconds=4 + patient(0.5))
+    files = authority.issue(payments, not_after=end)
+    with serve(program, nodes, files) as call:
+        assert call() == "ok"
+        files.private_key.write_text("")  # as if the client read it in the middle of a renewal
+        renewal = datetime.now(UTC) + timedelta(seconds=1.1)
+        while datetime.now(UTC) < renewal:
+            assert call() == "ok"
+        authority.issue(payments, not_after=end + timedelta(days=1))
+        while datetime.now(UTC) < end + timedelta(seconds=0.2):
+            assert call() == "ok"
 
 
 def test_no_ip_address_is_sent_as_the_server_name(example, nodes, new_key_id):

@@ -1,8 +1,11 @@
 """Authenticates the callers of a grpcio listener, for as long as their certificates are valid.
 
-TLS checks a certificate only during the handshake, and grpcio cannot close one connection. So each call is checked
-against the certificate's expiry, the current CA file and the revocations. Streams end without an error, so that
-clients connect again, with a new certificate if they have one.
+TLS checks a certificate only during the handshake. So each call is checked against the certificate's expiry, the
+current CA file and the revocations. Streams end without an error, so that clients connect again, with a new
+certificate if they have one. After an expiry or the removal of a CA, the connection is dropped too.
+
+That of a revoked certificate stays. Its client would pass the next handshake, and each drop could turn the
+refusal of a mutation into an unknown outcome.
 """
 
 import asyncio
@@ -11,6 +14,7 @@ import ssl
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import lru_cache
 from math import inf
 from typing import Any
@@ -82,8 +86,12 @@ class CertificateCallers(Callers):
             self._reload()  # the handshake may have seen a new CA before `watch_files` has
         peer = context.peer()
         caller = self._screen.check(_locate(self._look_up(pem, lambda: principal(presented)), peer))
-        if caller.principal and caller.expires_s > time.time():
+        if caller.expires_s <= time.time():
+            self._eviction.expel(peer, "expired")
+        elif caller.principal:
             self._eviction.authenticate(peer, caller)
+        elif not caller.certificate and self._eviction.is_authenticated(peer):
+            self._eviction.expel(peer, "untrusted")
         return caller
 
     def is_trusted(self, caller: Caller) -> bool:
@@ -171,8 +179,10 @@ class CertificateCallers(Callers):
             raise Unidentified("your certificate cannot be read") from None
         has_expired = expires_s <= time.time()
         if isinstance(context, DomainContext):  # a foreign CA may have written any name, so none is used
-            expiry = Caller("rpc", expires_s=expires_s).describe_expiry
-            raise Unidentified(expiry() if has_expired else context.explain_refusal(presented))
+            if not has_expired:
+                raise Unidentified(context.explain_refusal(presented))
+            nameless = Caller("rpc", expires_s=expires_s)
+            return replace(nameless, problem=nameless.describe_expiry())
         if not has_expired:
             raise Unidentified(explain_distrust(presented))
         return Caller("rpc", read_name(), expires_s=expires_s)
