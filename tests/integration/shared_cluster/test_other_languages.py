@@ -192,6 +192,42 @@ def test_a_service_loses_no_call_through_a_renewal(example, healthy, nodes, tmp_
             assert call() == "ok"
 
 
+@pytest.mark.parametrize("example", ["node"], indirect=True)
+def test_node_sends_a_request_as_it_was_given_or_not_at_all(example, healthy, nodes, new_key_id):
+    key = new_key_id()
+    create = f'["KeyService","CreateKey",{{requestId:randomUUID(),keyId:"{key}",algorithm:"AES_256_GCM",%s}}]'
+    encrypt = f'["CryptoService","Encrypt",{{name:"keys/{key}",%s}}]'
+    refused = {
+        create % "deletion_protection:true": "deletion_protection is not a field",
+        create % 'deletionProtection:"false"': "deletionProtection must be true or false",
+        create % 'requiredGrade:"pqc"': "requiredGrade must be one of",
+        create % 'keyId:["a"]': "keyId must be a string",
+        create % "maxStaleness:30": "maxStaleness must be a plain object",
+        create % "maxStaleness:{seconds:1.5}": "seconds must be an integer",
+        create % "maxStaleness:{seconds:5n}": "seconds must be an integer",
+        encrypt % 'plaintext:"hunter2"': "plaintext must be a Buffer",
+        encrypt % "plaintext:undefined": "plaintext must be a Buffer",
+        encrypt % "plaintext:new Uint16Array([300])": "plaintext must be a Buffer",
+        encrypt % "context:{tenant:undefined}": "context[tenant] must be a string",
+        encrypt % r'context:{tenant:"\ud800"}': "context[tenant] must be a string",
+        encrypt % 'context:new Map([["tenant","a"]])': "context must be a plain object",
+        encrypt % "consistency:{revision:-1}": "revision must be an integer",
+        encrypt % "consistency:{revision:2**53}": "revision must be an integer",
+        '["CryptoService","RandomBytes",{length:2**32+1}]': "length must be an integer",
+        '["CryptoService","Sign",{message:Buffer.of(1),digest:Buffer.of(2)}]': "exclude each other",
+        '["CryptoService","Batch",{calls:[{encrypt:{plaintext:"hunter2"}}]}]': "calls[0].encrypt.plaintext must",
+    }
+    files = healthy.cluster.authority.issue(Identity("service", "payments"))
+    with serve(example.build_service(), nodes, files) as call:
+        for line, problem in refused.items():
+            outcome = call(line)
+            assert (problem in outcome, "hunter2" in outcome) == (True, False), f"{line}: {outcome}"
+        assert call(create % 'deletionProtection:true,requiredGrade:"PQC",maxStaleness:{seconds:"30"}') == "ok"
+        sound = 'plaintext:Uint8Array.of(1),context:Object.assign(Object.create(null),{a:"😀"}),consistency:null'
+        assert call(encrypt % sound) == "ok"
+    assert healthy.payments.get_key(key).deletion_protection
+
+
 def test_no_ip_address_is_sent_as_the_server_name(example, nodes, new_key_id):
     """RFC 6066 forbids it, and so do current versions of Node.js."""
     with Wiretap(split_address(nodes[0])) as tap:
