@@ -7,10 +7,11 @@ from http.client import HTTPException
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import urlencode, urlsplit
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
 
 from qkms.base64_text import decode_url_safe
 from qkms.fs.redaction import redact
+from qkms.net.proxies import is_direct
 from qkms_client.errors import ProfileInvalid, Unavailable
 from qkms_client.login import Login
 from qkms_client.transport.failures.status import NO_TOKEN
@@ -79,7 +80,8 @@ def _fetch_from_github(audience: str) -> object:
         query = f"{'&' if urlsplit(url).query else '?'}{urlencode({'audience': audience})}"
         request = Request(url + query)  # noqa: S310
         request.add_unredirected_header("Authorization", f"Bearer {bearer}")
-        with urlopen(request, timeout=GITHUB_TIMEOUT_S) as response:  # noqa: S310
+        opener = build_opener(ProxyHandler({} if is_direct(url) else None))
+        with opener.open(request, timeout=GITHUB_TIMEOUT_S) as response:
             return json.loads(response.read(2 * MAX_TOKEN_BYTES))["value"]
     except HTTPError as error:
         error.close()

@@ -1,17 +1,17 @@
 """Fetches the public keys of an issuer, over HTTPS only and without following redirects.
 
 The addresses come from the issuer's settings and its discovery document, never from a token. Like Go programs, it
-uses the proxy in HTTPS_PROXY, except for loopback addresses and the hosts in NO_PROXY.
+uses the proxy in HTTPS_PROXY, except for loopback addresses and the hosts and ranges in NO_PROXY.
 """
 
 import asyncio
 import json
 import ssl
-from ipaddress import ip_address
-from urllib.request import getproxies_environment, proxy_bypass
+from urllib.request import getproxies_environment
 
 import httpx
 
+from qkms.net.proxies import is_direct
 from qkms.tls.handshakes import guard_handshake
 from qkms_node.access.jwks import MAX_KEYS, Jwk, JwksInvalid, read_jwks
 from qkms_node.access.jwts import quote
@@ -97,16 +97,11 @@ def _read_member(body: bytes, name: str) -> object:
 
 
 def _find_proxy(address: str) -> str | None:
-    try:
-        url = httpx.URL(address)
-    except httpx.InvalidURL:
-        return None
-    try:
-        is_local = ip_address(url.host).is_loopback
-    except ValueError:
-        is_local = url.host == "localhost"
     proxy = getproxies_environment().get("https")
-    if not proxy or is_local or proxy_bypass(url.netloc.decode()):
+    try:
+        if not proxy or is_direct(str(httpx.URL(address))):
+            return None
+    except (httpx.InvalidURL, ValueError):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 

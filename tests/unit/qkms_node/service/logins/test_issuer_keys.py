@@ -193,10 +193,11 @@ async def test_fetch_uses_the_proxy_except_for_loopback(server, monkeypatch):
 
     async with await asyncio.start_server(refuse, "127.0.0.1", 0) as proxy:
         monkeypatch.setenv("https_proxy", f"http://user:hunter2@127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
-        monkeypatch.setenv("no_proxy", ".direct.invalid")
+        monkeypatch.setenv("no_proxy", ".direct.invalid,192.0.2.0/24")
         assert await fetch_keys(server.url, "", server.ca)
         with pytest.raises(FetchFailed, match="through the proxy") as caught:
             await fetch_keys("https://issuer.invalid", "", server.ca)
     assert requests == [b"CONNECT issuer.invalid:443 HTTP/1.1\r\n"]
     assert "hunter2" not in str(caught.value)
     assert fetching._find_proxy("https://issuer.direct.invalid/keys") is None
+    assert fetching._find_proxy("https://192.0.2.7:6443/keys") is None
