@@ -7,12 +7,15 @@ out of the other suites.
 
 import json
 import re
+import subprocess
 from contextlib import closing
 from importlib.metadata import version
+from pathlib import Path
 
 import pytest
 
 from deployments.playbooks import SHORT_WAY, Site, finish, list_changed, read_failures
+from other_servers.other_programs import QUIET, program
 from real_clusters import released
 from runbooks.documented_commands import ROOT
 from runbooks.walkthrough import read_blocks, split_commands
@@ -34,6 +37,31 @@ PREPARE_DESK = """
     sudo rm /etc/sudoers.d/admin
     cp -r /srv/releases/last dist; cd dist
     cp /srv/releases/new/*.{yml,py} .; sha256sum *.* > SHA256SUMS
+"""
+VAULT = "integrations/vault.md"
+VAULT_SERVER = """
+disable_mlock = true
+storage "file" { path = "/var/lib/vault" }
+listener "tcp" { tls_disable = true }
+"""
+# It starts, restarts and confines Vault as the unit of HashiCorp's packages does.
+VAULT_UNIT = """
+[Unit]
+StartLimitIntervalSec=60
+StartLimitBurst=3
+[Service]
+Type=notify
+User=vault
+EnvironmentFile=/etc/environment
+StateDirectory=vault
+ProtectSystem=full
+ProtectHome=read-only
+NoNewPrivileges=yes
+ExecStart=/usr/bin/vault server -config=/etc/vault.d/vault.hcl
+Restart=on-failure
+RestartSec=5
+[Install]
+WantedBy=multi-user.target
 """
 
 
@@ -291,6 +319,55 @@ def test_the_cluster_is_restored_onto_hosts_that_have_survived(site, service):
     site.run("touch copy/outdated")
     restore(site, service)
     site.run("test ! -e copy/outdated; test -e copy-*/outdated")
+
+
+def install_vault(site, hosts):
+    """Follows the guide's setup and its seal, with a Vault server on host 5."""
+    listener, grant, _ = read_blocks(VAULT, "Setup")
+    for host in hosts:
+        text = listener.replace("10.0.0.1", f"10.0.0.{host}")
+        site.run(f"sudo tee -a /etc/qkms/node-{host}/node.toml", on=host, typed=f"\n{text}")
+        site.run(f"sudo systemctl restart qkms-node@node-{host}", on=host)
+        site.wait_until("qkms status", "can take 1 node failure")
+    [token] = re.findall(r"(?m)^qkms\.\S+$", site.run(grant))
+    [seal] = read_blocks(VAULT, "Auto-unseal")
+    site.control("boot", 5)
+    copy = [*site.command, "ssh", "5", "sudo install /dev/stdin /usr/bin/vault"]
+    with Path(program("vault")).open("rb") as binary:
+        subprocess.run(copy, stdin=binary, check=True)
+    for path, text in {
+        "environment": "".join(f"{name}={value}\n" for name, value in QUIET.items()),
+        "vault.d/qkms-ca.pem": site.run("cat example/operator/ca.pem"),
+        "vault.d/vault.hcl": VAULT_SERVER + seal.replace("the token from above", token),
+        "systemd/system/vault.service": VAULT_UNIT,
+    }.items():
+        site.run(f"sudo install -D --mode 644 /dev/stdin /etc/{path}", on=5, typed=text)
+    site.run("sudo useradd --system vault; sudo systemctl enable --now vault", on=5)
+    site.run("vault operator init -address=http://127.0.0.1:8200; sync", on=5)
+
+
+def test_after_a_power_cut_the_cluster_and_a_vault_that_starts_first_need_nobody(site):
+    hosts = re.findall(r"ansible_host=10.0.0.(\d)", site.run("cat example/inventory.ini"))
+    install_vault(site, hosts)
+    [before] = json.loads(site.run("qkms token list --json"))
+    site.control("cut", 5, *hosts)
+    site.control("boot", hosts[0])  # one node is no majority
+    site.control("boot", 5)
+    site.wait_until("sudo journalctl --boot --unit vault", "Start request repeated too quickly", on=5)
+
+    [drop_in] = read_blocks(VAULT, "Let Vault wait for the cluster")
+    path = "/etc/systemd/system/vault.service.d/override.conf"
+    site.run(f"sudo install -D --mode 644 /dev/stdin {path}", on=5, typed=drop_in)
+    site.control("cut", 5)
+    site.control("boot", 5)
+    site.wait_until("systemctl show --property NRestarts vault", r"=([4-9]|\d\d)", on=5)
+    assert "parsing Seal" not in site.run("sudo journalctl --boot --unit vault", on=5)
+    site.control("boot", *hosts)
+    site.wait_until("vault status -address=http://127.0.0.1:8200", "Sealed +false", on=5)
+    site.wait_until("qkms status", "can take 1 node failure")
+    [after] = json.loads(site.run("qkms token list --json"))
+    assert after["expire_time"] > before["expire_time"]
+    site.control("erase", 5)
 
 
 def test_two_voters_are_restarted_only_if_the_outage_is_accepted(site):
