@@ -370,6 +370,17 @@ def test_after_a_power_cut_the_cluster_and_a_vault_that_starts_first_need_nobody
     site.control("erase", 5)
 
 
+def test_a_node_starts_by_itself_once_its_seal_key_has_come(site):
+    host = re.findall(r"ansible_host=10.0.0.(\d)", site.run("cat example/inventory.ini"))[0]
+    key = f"/etc/qkms/node-{host}/seal.key"
+    site.run(f"sudo mv {key} /etc/qkms/late; sync", on=host)
+    site.control("cut", host)
+    site.control("boot", host)
+    site.wait_until(f"sudo journalctl --boot --unit qkms-node@node-{host}", "status=2/", on=host)
+    site.run(f"sudo mv /etc/qkms/late {key}", on=host)
+    site.wait_until("qkms status", "can take 1 node failure")
+
+
 def test_two_voters_are_restarted_only_if_the_outage_is_accepted(site):
     site.run("qkms cluster remove node-4 --yes")
     site.write_inventory((NODE_3, ""))
