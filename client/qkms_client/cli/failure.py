@@ -17,7 +17,7 @@ DONE = 0
 FAILED = 1
 """Internal error in the node or in this program, or an invalid response: see the message."""
 USAGE = 2
-"""The command line, the profile or the input is invalid; nothing was sent. Also click's own code."""
+"""The command line, the profile or the input is invalid; nothing was changed. Also click's own code."""
 REFUSED = 3
 """Refused: nothing changed, and the same command will be refused again."""
 UNAVAILABLE = 4
@@ -43,7 +43,7 @@ _FAILED = (e.InternalError, e.AnswerNotUnderstood)
 EXIT_CODES = {
     0: "success",
     1: "internal error: in a node, with an incident number for its operator, or in this program",
-    2: "invalid usage, profile or input; nothing was sent",
+    2: "invalid usage, profile or input; nothing was changed",
     3: "refused; nothing changed, and the same command will be refused again",
     4: "temporarily unavailable; nothing changed, run the command again later",
     5: "outcome unknown; run the command again with the --request-id shown",
