@@ -28,6 +28,7 @@ RELEASES = {
     "3c3d6d3": 17,
     "1baf706": 18,
     "cd92633": 19,
+    "a5aed4a": 20,
 }
 """The cluster version of each recorded release. The commands of 0.2.0 have the same schemas as those of 0.3.0."""
 SCALARS = {
