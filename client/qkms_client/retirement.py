@@ -16,7 +16,7 @@ class Retirement:
     destruction.
 
     `disabled`: since when. `due`: when another call can schedule the destruction, if none has needed it.
-    `wanted`: calls refused since then because they needed a disabled version of this key, at the nodes in `asked`.
+    `wanted`: calls refused since then because this key or a version of it was disabled, at the nodes in `asked`.
     `unreached`: members that the profile lacks and that did not respond; they may have refused such calls too,
     so the destruction is not scheduled without them.
     """

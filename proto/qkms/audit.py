@@ -41,6 +41,9 @@ _SUFFIX = len(_MARK) + 2 * HEAD_BYTES + len(b'"}')
 MUTATIONS_GENESIS = hashlib.sha256(labels.lp(labels.AUDIT_MUTATIONS)).digest()
 """head_0 of the chain in the ledger."""
 
+DISABLED_CODES = ("VERSION_DISABLED", "KEY_DISABLED")
+"""The codes of a call that needs a disabled version. Nodes record each such call, and `keys retire` finds them."""
+
 CANNOT_BE_READ = "cannot be read"
 """How the problem in a node's verdict begins if a read has failed, so that the chain's state is unknown."""
 

@@ -4,7 +4,9 @@ Each call reads the state from the cluster and takes the next step if it is due,
 """
 
 from datetime import datetime, timedelta
+from itertools import product
 
+from qkms.audit import DISABLED_CODES
 from qkms.key_ids import is_object_id
 from qkms.v1 import key_pb2 as pb
 from qkms_client.errors import (
@@ -28,6 +30,8 @@ from qkms_client.types.algorithms import MACS
 from qkms_client.types.names import version_name
 
 _DESTROYING = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
+_DISABLING = ("disable_version", "restore_version")
+"""The changes that leave a version disabled. Before them, calls for it were served or got other codes."""
 
 
 def retire_version(
@@ -153,10 +157,9 @@ def _find_disabling(
     """
     times = []
     for node in nodes:
-        records = yield from query_all(
-            rules, node, AuditChain.MUTATIONS, timeout, resource=name, method="disable_version"
-        )
-        times += [(each.time, each.revision) for each in records if each.time is not None and not each.damage]
+        records = yield from query_all(rules, node, AuditChain.MUTATIONS, timeout, resource=name)
+        changes = [each for each in records if each.method in _DISABLING and not each.damage]
+        times += [(each.time, each.revision) for each in changes if each.time is not None]
     if not times:
         raise AuditUnavailable(f"no node has a record of when {name} was disabled; enable it, and retire it again")
     return max(times)
@@ -168,12 +171,11 @@ def _list_refused_calls(
     """Requires a response from every node that serves keys: each records only the calls that it refused itself.
 
     A call's revision shows that it followed the disabling, even if its node's clock was behind. Records before
-    0.6.0 have only their time.
+    0.6.0 have only their time. While the whole key is disabled, nothing tells which version a call needed, so
+    every refused call counts.
     """
     found: list[AuditRecord] = []
-    for node in nodes:
-        records = yield from query_all(
-            rules, node, AuditChain.CALLS, timeout, resource=f"{parent}*", code="VERSION_DISABLED"
-        )
+    for node, code in product(nodes, DISABLED_CODES):
+        records = yield from query_all(rules, node, AuditChain.CALLS, timeout, resource=f"{parent}*", code=code)
         found += [each for each in records if not each.damage and each.resource.split("/versions/")[0] == parent]
     return tuple(each for each in found if 0 < revision <= each.revision or not each.time or each.time >= since)

@@ -5,13 +5,15 @@ cannot write its audit log refuses everybody. The counts preserve who was refuse
 uses the times of the records.
 
 Signed requests of AWS KMS always get their own record: one principal stands for all callers in AWS, and only the
-record's metadata names them. So do calls for a disabled version: a count names no key, so `keys retire` would take
-the version for unused. Only a caller that may use the key gets that refusal.
+record's metadata names them. So do calls for a disabled key or version: a count names no key, so `keys retire`
+would take the version for unused. Only a caller that may use the key gets those refusals.
 """
 
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any
+
+from qkms.audit import DISABLED_CODES
 
 PERIOD_MS = 60_000
 ONE_BY_ONE = 30
@@ -23,7 +25,7 @@ OTHERS = "others"
 
 # Calls with these codes were served or may have had an effect.
 _NO_REFUSAL = frozenset({"OK", "STREAMING", "CANCELLED", "OUTCOME_UNKNOWN", "INTERNAL", "HTTP_200"})
-_ALWAYS_RECORDED = _NO_REFUSAL | {"VERSION_DISABLED"}
+_ALWAYS_RECORDED = _NO_REFUSAL.union(DISABLED_CODES)
 
 _Alike = tuple[str, str, str]
 

@@ -33,7 +33,7 @@ COMMANDS = {
 def connected(cluster):
     """Scripts the nodes. Returns the members that their peers reach."""
     reached = set(cluster.nodes)
-    disabled = audit_pb2.AuditRecord(number=1)
+    disabled = audit_pb2.AuditRecord(number=1, method="disable_version")
     disabled.time.FromDatetime(datetime.now(UTC) - timedelta(days=2))
     old = key_pb2.KeyVersion(name="keys/a/versions/1", version=1, state=key_pb2.SUSPENDED)
 
