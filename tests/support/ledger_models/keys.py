@@ -6,11 +6,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from msgspec.structs import replace
 
-from ledgers.key_model import STALENESS_MS, Key
+from ledgers.key_model import OUTAGE_MS, STALENESS_MS, Key
 from ledgers.ledger_world import NODES, LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.usage import Use, version_for
-from qkms_node.ledger.members.cluster_version import RELEASE_0_3
+from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_13, cluster_version
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
@@ -31,6 +31,7 @@ class KeysInAnyOrder(RuleBasedStateMachine):
             *(c.ValidateVersion, c.ActivateVersion, c.AbortVersion, c.ConfirmVersion, c.RejectVersion),
             *(c.DisableVersion, c.EnableVersion, c.CompromiseVersion, c.DestroyVersion, c.RestoreVersion),
             *(c.DeactivateVersion, c.OpenImport, c.ImportVersion, c.SettleVersion, c.AdvanceTime),
+            c.PostponeErasure,
         }
     )
 
@@ -63,6 +64,9 @@ class KeysInAnyOrder(RuleBasedStateMachine):
             key.pass_time(self.world.time_ms)
         return self.world.time_ms
 
+    def has_version(self, version: int) -> bool:
+        return cluster_version(self.world.state) >= version
+
     def new(self, key_id: str) -> c.NewVersion:
         number = next(self.materials)
         record = self.world.state.keys.get(key_id)
@@ -79,7 +83,7 @@ class KeysInAnyOrder(RuleBasedStateMachine):
         """The key in the model; changes to a missing key do not affect the model."""
         return self.keys.get(key_id) or Key()
 
-    @initialize(version=st.sampled_from((5, 6, RELEASE_0_3)))
+    @initialize(version=st.sampled_from((5, 6, RELEASE_0_3, RELEASE_0_13, RELEASE_0_13)))
     def raise_cluster_version(self, version: int) -> None:
         self.world.do(c.RaiseVersion(version), 0)
 
@@ -155,7 +159,7 @@ class KeysInAnyOrder(RuleBasedStateMachine):
 
     @rule(key_id=names, number=numbers)
     def validate(self, key_id: str, number: int) -> None:
-        code = self.key(key_id).validate(number, repeatable=RELEASE_0_3 in self.world.state.cluster_versions)
+        code = self.key(key_id).validate(number, repeatable=self.has_version(RELEASE_0_3))
         self.do(c.ValidateVersion(request(), key_id, number), self.expect(key_id, code))
 
     @rule(key_id=names, number=numbers, wrong=st.integers(0, 1), later_ms=delays)
@@ -212,6 +216,21 @@ class KeysInAnyOrder(RuleBasedStateMachine):
         self.do(c.DestroyVersion(request(), key_id, number, grace_ms), code)
         self.at(0)
 
+    @rule(key_id=names, number=numbers, later_ms=st.sampled_from((0, 5, 500)), destroys=st.booleans())
+    @precondition(lambda self: self.has_version(RELEASE_0_13))
+    def miss(self, key_id: str, number: int, later_ms: int, destroys: bool) -> None:
+        if destroys:
+            self.destroy(key_id, number, 1000)
+        self.key(key_id).postpone(number, self.at(later_ms))
+        assert not self.world.do(c.PostponeErasure(key_id, number), 0).code
+
+    @rule()
+    @precondition(lambda self: not self.world.state.wrappings)
+    def return_from_an_outage(self) -> None:
+        for key in self.keys.values() if self.has_version(RELEASE_0_13) else ():
+            key.skip_time(OUTAGE_MS)
+        self.at(OUTAGE_MS)
+
     @rule(key_id=names, number=numbers)
     def restore(self, key_id: str, number: int) -> None:
         self.do(c.RestoreVersion(request(), key_id, number), self.expect(key_id, self.key(key_id).restore(number)))
@@ -224,9 +243,9 @@ class KeysInAnyOrder(RuleBasedStateMachine):
 
     @rule(key_id=names, protected=st.booleans())
     def protect(self, key_id: str, protected: bool) -> None:
-        self.key(key_id).protected = protected
+        code = self.key(key_id).protect(protected, refuses_pending=self.has_version(RELEASE_0_13))
         changes = c.KeyChanges(deletion_protection=protected)
-        self.do(c.UpdateKey(request(), key_id, changes), self.expect(key_id, ""))
+        self.do(c.UpdateKey(request(), key_id, changes), self.expect(key_id, code))
 
     @rule(key_id=names, least=st.integers(0, 3))
     def raise_least(self, key_id: str, least: int) -> None:
@@ -291,6 +310,9 @@ class KeysInAnyOrder(RuleBasedStateMachine):
             record = state.keys[key_id]
             states = [state.versions[key_id, n].state.name for n in range(1, record.version_count + 1)]
             assert states == [v.state for v in key.versions]
+            for number, version in enumerate(key.versions, start=1):
+                if version.state == "DESTROY_SCHEDULED":
+                    assert state.versions[key_id, number].destroy_ms == version.destroy_ms
             assert (record.primary, record.staged) == (key.primary, key.staged)
             assert self.usable(key_id, None, Use.PROTECT) == (key.encrypts() and key.primary >= key.least)
             for number in range(1, len(states) + 1):

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 STALENESS_MS = 50
 QUORUM = 2
+OUTAGE_MS = 600_001
 
 DECRYPTING = {"ACTIVE", "DEACTIVATED"}
 
@@ -48,6 +49,27 @@ class Key:
         for version in self.versions:
             if version.state == "DESTROY_SCHEDULED" and version.destroy_ms <= now_ms:
                 version.state = "DESTROYED"
+
+    def skip_time(self, step_ms: int) -> None:
+        for version in self.versions:
+            version.destroy_ms += step_ms
+
+    def is_in_use(self) -> bool:
+        primary = self.numbered(self.primary)
+        return primary is not None and primary.state not in ENDED and not self.disabled
+
+    def postpone(self, number: int, now_ms: int) -> None:
+        version = self.numbered(number)
+        if version is None or version.state != "DESTROY_SCHEDULED" or not self.is_in_use():
+            return
+        if now_ms + version.grace_ms - version.destroy_ms > version.grace_ms / 768:
+            version.destroy_ms = now_ms + version.grace_ms
+
+    def protect(self, protected: bool, *, refuses_pending: bool) -> str:
+        if protected and refuses_pending and any(v.state == "DESTROY_SCHEDULED" for v in self.versions):
+            return "ILLEGAL_TRANSITION"
+        self.protected = protected
+        return ""
 
     def make_primary(self, number: int) -> None:
         old = self.numbered(self.primary)

@@ -35,7 +35,7 @@ class Material:
 class Key(key_model.Key):
     """`origin`: native, vault or kmip. `protected`: locked, or guarded by Vault's `deletion_allowed`.
 
-    `erase_ms`: of a key that Vault's API has deleted.
+    `erase_ms`: of a key that Vault's API has deleted. `asked`: the version that the current call uses, or 0.
     """
 
     name: str = ""
@@ -51,6 +51,7 @@ class Key(key_model.Key):
     least_kept: int = 0
     left_out: int = 0
     erase_ms: int = 0
+    asked: int = 0
     staleness_ms: int = 30_000
     labels: dict = field(default_factory=dict)
     materials: dict = field(default_factory=lambda: defaultdict(Material))
@@ -62,6 +63,9 @@ class Key(key_model.Key):
         """A backup lacks the versions that were trimmed."""
         return super().numbered(number) if number > self.left_out else None
 
+    def choose_grace(self, number):
+        return DEFAULT_GRACE_MS * (32 if self.is_in_use() and number != self.primary else 1)
+
     def path(self, operation, *rest):
         """The path of an operation in Vault's API."""
         mount, _, name = self.name.rpartition(":")
@@ -69,6 +73,7 @@ class Key(key_model.Key):
 
     def list_refusals(self, number, *, protects=False, algorithm=None):
         """The codes with which a use of a version may be refused; none if it must be served."""
+        self.asked = number
         version = self.numbered(number)
         if version is None:
             closed = "VERSION_NOT_FOUND" if number else "NO_PRIMARY_VERSION"

@@ -172,7 +172,7 @@ async def destroy(walk):
     grace = None if grace_ms is None else timedelta(milliseconds=grace_ms)
     if key.primary > 1 and walk.chance(0.6):
         number = walk.rng.randrange(1, key.primary)
-    grace_ms = DEFAULT_GRACE_MS if grace_ms is None else grace_ms
+    grace_ms = key.choose_grace(number) if grace_ms is None else grace_ms
     refusals = walk.deny(caller, key.name, "keys.destroy") or key.destroy(
         number, grace_ms, walk.now_ms, is_chosen=grace is not None
     )
@@ -225,6 +225,8 @@ async def update(walk):
     name, attribute, value = walk.pick(settings)
     etag = (await walk.admin.get_key(key.name)).etag if walk.chance(0.3) else ""
     refusals = {"MIN_VERSION_TOO_HIGH"} if name.startswith("min_") and value > key.primary else set()
+    if attribute == "protected" and value and any(each.state == "DESTROY_SCHEDULED" for each in key.versions):
+        refusals.add("ILLEGAL_TRANSITION")
     if etag and walk.chance(0.3):
         key.labels = {"n": str(next(walk.numbers))}
         await walk.admin.update_key(key.name, labels=key.labels)

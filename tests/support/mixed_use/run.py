@@ -10,6 +10,7 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.runtime import runtime as runtimes
 from qkms_node.api.pipeline import Pipeline
+from qkms_node.ledger.clock import rules as clock
 from simulations.directed import wait_for_root
 
 EXTENSIONS = 30
@@ -34,6 +35,7 @@ def run(seed, steps, wanted=frozenset()):
 
     async def main():
         runtime.patch(runtimes, "MAX_SECONDS", 100 * 365 * 86_400)
+        runtime.patch(clock, "TICK_MS", 100 * 365 * 86_400_000)  # The hours that it skips are no outage.
         runtime.patch(Pipeline, "_end", note_end)
         sim = Cluster(runtime, Plan(nodes=1, policy="pqc_only", heartbeat_ms=200))
         watch_logs(sim)

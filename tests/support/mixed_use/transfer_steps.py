@@ -94,12 +94,13 @@ async def trim(walk):
     await walk.expect(walk.vault(caller, key.path("keys", "trim"), min_available_version=kept), refusals)
     trimmed = key.versions[: kept - 1] if kept > key.least_kept else []
     key.least_kept = kept
+    grace_ms = key.choose_grace(kept - 1)
     for version in trimmed:
         if version.state not in ENDED:
             version.state = "DESTROY_SCHEDULED"
-            version.grace_ms = DEFAULT_GRACE_MS
-            version.destroy_ms = walk.now_ms + DEFAULT_GRACE_MS
-    walk.add_bound(walk.now_ms + DEFAULT_GRACE_MS, partial(compare, walk, key), ERASING_MS)
+            version.grace_ms = grace_ms
+            version.destroy_ms = walk.now_ms + grace_ms
+    walk.add_bound(walk.now_ms + grace_ms, partial(compare, walk, key), ERASING_MS)
     await compare(walk, key)
 
 

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections import deque
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 
 from mixed_use.access import Access, Token, is_valid
@@ -120,6 +121,9 @@ class Walk:
     async def expect(self, call, refusals=()):
         """Returns the result if the model has no `refusals`. Otherwise the call must fail with one of them."""
         refusals = {refusals} - {""} if isinstance(refusals, str) else set(refusals)
+        asked = [(key, key.asked) for key in self.keys.values() if key.asked]
+        for key, _ in asked:
+            key.asked = 0
         try:
             result = await call
         except (QkmsError, Refused) as error:
@@ -130,7 +134,17 @@ class Walk:
         self.log.append(f"  -> {refusal}")
         assert refusals, f"the model allows what the node refuses: {refusal}"
         assert refusal.reason in refusals or not refusal.reason, f"expected {sorted(refusals)}, not {refusal}"
+        if "VERSION_DESTROYED" in refusals and refusal.reason in ("VERSION_DESTROYED", ""):
+            await self._postpone_erasures(asked)
         raise StepOver
+
+    async def _postpone_erasures(self, asked):
+        """The node begins the grace period again at its next pass, which may be half a second later."""
+        for key, number in asked:
+            key.postpone(number, self.now_ms)
+            if version := key.numbered(number):
+                self.add_bound(version.destroy_ms, partial(asyncio.sleep, 0), ERASING_MS + 600)
+        await asyncio.sleep(0.6)
 
     async def attempt(self, steps):
         """Runs a part of a step, and goes on if that ends early."""

@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from qkms.v1 import audit_pb2, key_pb2
 from qkms_client import VersionState
 from qkms_client import errors as e
+from qkms_client.cli.commands.keys.retire import describe_retirement
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
@@ -52,7 +53,7 @@ async def test_an_unused_version_is_retired_in_steps(kms: Sdk) -> None:
     assert abs(watched.due - first.due) < timedelta(minutes=5)
     last = await kms("retire_version", key, 1, quiet=NOW)
     assert last.version.state is VersionState.DESTROY_SCHEDULED
-    assert last.version.destroy_time - watched.disabled > timedelta(hours=23), "the cluster's grace period"
+    assert last.version.destroy_time - watched.disabled > timedelta(days=31), "the cluster's grace period"
     assert (await kms("retire_version", key, 1)).version.state is VersionState.DESTROY_SCHEDULED
     with pytest.raises(e.VersionNotFound):
         await kms("retire_version", key, 7)
@@ -89,6 +90,48 @@ async def test_a_version_still_in_use_is_not_retired(kms: Sdk) -> None:
     assert (await kms("decrypt", key, row.ciphertext)).plaintext == b"written with the old version"
     await kms("retire_version", key, 1)
     assert (await kms("retire_version", key, 1, quiet=NOW)).version.state is VersionState.DESTROY_SCHEDULED
+
+
+def test_a_call_that_a_disabled_key_has_refused_saves_the_version(server: MemoryServer) -> None:
+    with server.client("left-behind") as kms:
+        key = kms.create_key("of-a-former-team").key_id
+        row = kms.encrypt(key, b"written with the old version")
+        kms.rotate_key(key)
+        kms.disable_key(key)
+        kms.retire_version(key, 1)
+        for _ in range(ONE_BY_ONE):
+            with pytest.raises(e.KeyNotFound):
+                kms.get_key("absent")
+        with pytest.raises(e.KeyDisabled):
+            kms.decrypt(key, row.ciphertext)
+        needed = kms.retire_version(key, 1, quiet=NOW)
+        assert needed.version.state is VersionState.SUSPENDED
+        assert "may still be needed, because its whole key was disabled" in describe_retirement(needed)
+
+        kms.enable_version(key, 1)
+        kms.retire_version(key, 1)
+        assert kms.retire_version(key, 1, quiet=NOW).version.state is VersionState.DESTROY_SCHEDULED
+
+
+def test_the_quiet_time_begins_again_when_a_destruction_is_cancelled(server: MemoryServer) -> None:
+    with server.client("payments") as kms:
+        key = kms.create_key("destroyed-too-early").key_id
+        kms.rotate_key(key)
+        kms.retire_version(key, 1)
+        first = kms.retire_version(key, 1, quiet=NOW)
+        kms.restore_version(key, 1)
+        assert kms.retire_version(key, 1).disabled > first.disabled
+
+
+def test_the_status_names_a_scheduled_version_that_a_service_asks_for(server: MemoryServer) -> None:
+    with server.client("monthly-job") as kms:
+        key = kms.create_key("monthly").key_id
+        row = kms.encrypt(key, b"written with the old version")
+        kms.rotate_key(key)
+        kms.destroy_version(key, 1)
+        with pytest.raises(e.VersionDestroyed):
+            kms.decrypt(key, row.ciphertext)
+        assert "keys/monthly/versions/1 is scheduled for destruction, but" in repr(kms.status())
 
 
 GAPS = {

@@ -13,6 +13,7 @@ from qkms_chaos.simulation.cluster.checks.eavesdropper import Eavesdropper
 from qkms_chaos.simulation.cluster.checks.effects import Effects
 from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes
 from qkms_chaos.simulation.cluster.checks.frames import Frames
+from qkms_chaos.simulation.cluster.checks.graces import Graces
 from qkms_chaos.simulation.cluster.checks.grades import Grades
 from qkms_chaos.simulation.cluster.checks.lead_times import LeadTimes
 from qkms_chaos.simulation.cluster.checks.logs import watch_logs
@@ -96,7 +97,7 @@ class Checks:
         self._eavesdropper = Eavesdropper(cluster, envelopes)
         self._grades = Grades(cluster, envelopes)
         self._sites = SiteChecks(cluster, envelopes)
-        for check in (Sealing, Audit, LeadTimes, Crossings, Frames):
+        for check in (Sealing, Audit, LeadTimes, Graces, Crossings, Frames):
             check(cluster)  # it registers itself with the cluster
         self._secrecy = Secrecy(cluster)
         self.effects = Effects(cluster)

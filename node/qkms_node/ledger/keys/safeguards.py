@@ -16,7 +16,7 @@ from qkms_node.ledger.keys.importing import list_missing
 from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.protection import is_fixed, serves_kmip_client
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
-from qkms_node.ledger.members.cluster_version import RELEASE_0_4, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_13, cluster_version
 from qkms_node.ledger.state import Refusal, State
 
 
@@ -43,6 +43,8 @@ def check_safeguards(state: State, command: c.AnyCommand) -> None:
     elif key is not None:
         for minimum in _list_new_minimums(key, command):
             _require_outside_gaps(state, key, minimum)
+        if isinstance(command, c.UpdateKey) and command.changes.deletion_protection:
+            _require_none_scheduled(state, key)
 
 
 def require_no_kmip_client(key: KeyRecord) -> None:
@@ -203,6 +205,21 @@ def _list_dropped_demands(key: KeyRecord, new: c.CreateKey) -> list[str]:
         "required_context": set(key.required_context or ()) - {*of_type, *(new.required_context or ())},
     }
     return [name for name, dropped in is_dropped.items() if dropped]
+
+
+def _require_none_scheduled(state: State, key: KeyRecord) -> None:
+    """Refuses a deletion protection that a pending erasure would ignore."""
+    if cluster_version(state) < RELEASE_0_13:
+        return
+    for number in iterate_numbers(state, key.key_id):
+        if state.versions[key.key_id, number].state is VersionState.DESTROY_SCHEDULED:
+            raise Refusal(
+                "ILLEGAL_TRANSITION",
+                f"keys/{key.key_id}/versions/{number} is scheduled for destruction, which deletion protection "
+                f"would not stop; run `qkms keys restore {key.key_id} {number}` first, or protect the key after "
+                "the erasure",
+                state=VersionState.DESTROY_SCHEDULED.name,
+            )
 
 
 def _require_outside_gaps(state: State, key: KeyRecord, minimum: int) -> None:

@@ -117,6 +117,7 @@ class ImportExport:
             lambda: self._guard.still(principal, "keys.export", key_id),
             exact=wanted.level in EXACT,
         )
+        self._versions.missed.note(key_id, number)
         with self._store.view() as state:
             key, version = version_for(state, key_id, number, Use.EXPORT)
             root = state.roots[version.epoch]

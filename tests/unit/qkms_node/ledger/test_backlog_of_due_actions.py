@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledgers.ledger_world import HOUR_MS, request, seeded
+from ledgers.ledger_world import request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import DUE_AT_ONCE, FORGOTTEN_AT_ONCE
 from qkms_node.ledger.keys.records import VersionState
@@ -10,6 +10,8 @@ from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.ledger.state import REQUEST_MEMORY_MS
 
 KEYS = 2 * DUE_AT_ONCE + 1
+GRACE_MS = 120_000
+"""Short, because a step of over ten minutes does not count towards a grace period."""
 
 
 @pytest.mark.parametrize("version", [1, SUPPORTED])
@@ -19,10 +21,10 @@ def test_overdue_destructions_follow_in_parts(version: int) -> None:
     for number in range(KEYS):
         world.create(f"k{number}")
         world.rotate(1, key_id=f"k{number}")
-        assert world.do(c.DestroyVersion(request(), f"k{number}", 1, HOUR_MS)).changed
+        assert world.do(c.DestroyVersion(request(), f"k{number}", 1, GRACE_MS)).changed
 
     left = []
-    for later_ms in (2 * HOUR_MS, 0, 0, 0):
+    for later_ms in (2 * GRACE_MS, 0, 0, 0):
         world.do(c.AdvanceTime(), later_ms)
         states = [world.state.versions[f"k{number}", 1].state for number in range(KEYS)]
         left.append(states.count(VersionState.DESTROY_SCHEDULED))

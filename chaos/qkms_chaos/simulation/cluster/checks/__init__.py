@@ -8,6 +8,7 @@ INVARIANTS = {
     "one-effect": "a request has at most one effect, and none if it was refused",
     "has-its-effect": "an acknowledged change of a key, a member or the root has the effect that it asks for",
     "repeats-replay": "a job that starts again with its request ids gets the results of its first run",
+    "grace-kept": "a version is erased only after the cluster has run for its whole grace period",
     "lead-time-kept": "a version signs only after its lead time, unless that is overridden, and when it is due",
     "watch-complete": "a watch delivers every event in order, and gives up only after its time",
     "majority-serves": "while a minority is cut off, paused or dead, the others serve every read and write",

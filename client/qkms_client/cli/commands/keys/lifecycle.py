@@ -1,7 +1,7 @@
 """`qkms keys update`, `delete`, `stage`, `validate`, `activate`, `abort`, `compromise`: the lifecycle of keys."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 import click
@@ -16,10 +16,6 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.periods import confirm_period
 from qkms_client.cli.widening.review import report_replay
-from qkms_client.errors import QkmsError
-
-if TYPE_CHECKING:
-    from qkms_client.sync.client import Client
 
 _version = click.argument("version", type=click.IntRange(1))
 _reason = click.option("--reason", default="", help="Reason to store with the version; up to 256 characters.")
@@ -64,22 +60,8 @@ def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID 
             changed = client.update_key(key, etag=etag, request_id=request_id, **wanted)
         except ValueError as error:
             raise click.UsageError(str(error)) from error
-        if wanted.get("deletion_protection"):
-            _warn_of_destructions(client, changed.name)
     show_keys(settings, [changed], single=True)
     report_replay(changed.name, changed.replayed)
-
-
-def _warn_of_destructions(client: "Client", key: str) -> None:
-    """A lock cancels none: whoever destroys one version of a locked key locks it again at once."""
-    try:
-        versions = client.list_versions(key)
-    except QkmsError as error:
-        warn(f"it is unknown whether a version of {key} will still be destroyed: {error}")
-        return
-    for each in versions:
-        if each.state.name == "DESTROY_SCHEDULED":
-            warn(f"{each.name} will still be destroyed; to keep it, run: qkms keys restore {key} {each.version}")
 
 
 @click.command()

@@ -17,7 +17,7 @@ WITHOUT_EFFECT = select_methods(Restore.IGNORED, Restore.LISTED) | {
     # Records that no command writes: of changes to roots, and of scheduled actions.
     *("qkd_fell_back", "qkd_resumed", "root_relayed", "root_qber_raised"),
     *("forget_token", "expire_session", "forget_session", "expire_sae_key", "forget_sae_key"),
-    *("expire_import", "rotate"),
+    *("expire_import", "rotate", "postpone_after_gap"),
 }
 """The methods that mean nothing for a restored cluster. One that is neither here nor replayed is reported."""
 TENANT_METHODS = frozenset({"create_tenant", "update_tenant", "delete_tenant"})

@@ -7,6 +7,7 @@ import pytest
 
 from ledgers.ledger_world import NODES, request
 from qkms_node.access.guard import Guard
+from qkms_node.assembly.foundation import now_ms
 from qkms_node.audit.trail import Trail, trail
 from qkms_node.config.sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
@@ -17,6 +18,7 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.keys.key_material import Materials
+from qkms_node.service.keys.missed_versions import MissedVersions
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger.freshness import Consistency, Freshness, Level
@@ -72,8 +74,9 @@ class Node:
         )
         freshness = Freshness(self.replica, self.store, 1.0)
         factory = VersionFactory(self.store, self.roots, WorkQueue())
-        self.materials = Materials(self.store, self.roots, factory, Proposer(self.replica, 1.0), freshness)
-        versions = Versions(self.store, self.roots, freshness)
+        proposer = Proposer(self.replica, 1.0)
+        self.materials = Materials(self.store, self.roots, factory, proposer, freshness)
+        versions = Versions(self.store, self.roots, freshness, MissedVersions(self.store, proposer, now_ms))
         self.crypto = Encryption(Guard([Rule(principals=("*",), actions=("*",))]), versions, WorkQueue())
 
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from basics.eventually import eventually
 from qkms_node.access.guard import Guard
+from qkms_node.assembly.foundation import now_ms
 from qkms_node.config.sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import QkmsError
@@ -25,6 +26,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.service.keys import versions as module
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.lifecycle import Keys
+from qkms_node.service.keys.missed_versions import MissedVersions
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger.freshness import Freshness
@@ -79,7 +81,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     guard = Guard((Rule(principals=("*",), actions=("*",)),))
     work = WorkQueue()
     factory = VersionFactory(store, roots, work)
-    versions = Versions(store, roots, freshness)
+    versions = Versions(store, roots, freshness, MissedVersions(store, proposer, now_ms))
     materials = Materials(store, roots, factory, proposer, freshness)
     keys = Keys(guard, store, proposer, freshness, materials)
     yield World(store, versions, factory, keys)
