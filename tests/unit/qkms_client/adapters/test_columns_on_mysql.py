@@ -11,7 +11,7 @@ from sqlalchemy.dialects import mysql
 from sqlalchemy.exc import DataError, IntegrityError, OperationalError
 
 from basics.unique_keys import create_key
-from qkms_client.sqlalchemy import EncryptedString, Reencryption, blind_index, reencrypt
+from qkms_client.sqlalchemy import EncryptedString, Reencryption, blind_index, reencrypt, rotation
 from qkms_client.sqlalchemy.triggers import grants_trigger
 from sdk_rigs.adapter_guides import load_guide, load_migration
 
@@ -73,6 +73,21 @@ def test_reencrypt_keeps_a_timestamp_that_the_database_updates(db, dialect, is_i
     engine = sa.create_engine(url, poolclass=sa.NullPool)
     assert reencrypt(engine, users.c.email, from_plaintext=True, allowed_triggers=[]) == Reencryption(1, 0, {})
     assert db.run("SELECT year(changed) FROM users") == [(2020,)]
+
+
+@pytest.mark.parametrize("declared", ["enum", "set"])
+@pytest.mark.parametrize("keys", ["id, provider", "provider, id"])
+def test_reencrypt_reaches_every_row_of_a_key_that_is_sorted_by_number(db, monkeypatch, declared, keys):
+    monkeypatch.setattr(rotation, "PAGE_ROWS", 2)
+    providers = ("google", "github", "apple")
+    db.run(f"CREATE TABLE users (id int, provider {declared}{providers}, email blob, PRIMARY KEY ({keys}))")
+    columns = sa.Column("id", sa.Integer), sa.Column("provider", sa.String(9))
+    email = sa.Column("email", db.define().c.email.type)
+    sa.Table("users", sa.MetaData(), *columns, email, sa.PrimaryKeyConstraint(*keys.split(", ")))
+    rows = [{"id": number, "provider": provider} for number in range(3) for provider in providers]
+    db.run("INSERT INTO users VALUES (:id, :provider, 'token')", rows)
+    assert reencrypt(db.engine, email, from_plaintext=True) == Reencryption(9, 0, {})
+    assert db.run(sa.select(email)) == [("token",)] * 9
 
 
 def test_no_kind_of_write_stores_a_cut_cell(db):
