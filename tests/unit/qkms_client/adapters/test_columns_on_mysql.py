@@ -11,7 +11,7 @@ from sqlalchemy.dialects import mysql
 from sqlalchemy.exc import DataError, IntegrityError, OperationalError
 
 from basics.unique_keys import create_key
-from qkms_client.sqlalchemy import EncryptedString, Reencryption, blind_index, reencrypt, rotation
+from qkms_client.sqlalchemy import EncryptedString, Reencryption, blind_index, cells, reencrypt, rotation
 from qkms_client.sqlalchemy.triggers import grants_trigger
 from sdk_rigs.adapter_guides import load_guide, load_migration
 
@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 ADA = "ada@example.com"
 EVE = "ève@example.com"
+DRIVERS = ["mysql+pymysql", "mysql+mysqlconnector"]
 FITS = "a" * (130 - 109)
 """The longest indexed value in a varbinary(130)."""
 
@@ -136,17 +137,23 @@ def test_a_user_who_may_only_insert_stores_what_fits(db, table):
     assert db.run(users.select()) == [(1, FITS)]
 
 
+@pytest.mark.parametrize("driver", DRIVERS)
 @pytest.mark.parametrize("charset", ["utf8mb4", "latin1"])
-def test_a_connection_that_returns_names_as_bytes_has_every_check(db, charset):
+def test_a_connection_that_returns_names_as_bytes_has_every_check(db, driver, charset):
     users = db.define("users", "varbinary(130), geändert datetime ON UPDATE CURRENT_TIMESTAMP")
     db.run("INSERT INTO users (email, geändert) VALUES ('ada', '2020-01-01')")
     db.run("CREATE TRIGGER harmless BEFORE UPDATE ON users FOR EACH ROW SET new.id = new.id")
-    url = db.engine.url.update_query_dict({"use_unicode": "0", "charset": charset, "binary_prefix": "1"})
-    engine = sa.create_engine(url, poolclass=sa.NullPool)
+    options = {"use_unicode": "0", "charset": charset} | ({"binary_prefix": "1"} if "pymysql" in driver else {})
+    engine = sa.create_engine(
+        db.engine.url.set(drivername=driver).update_query_dict(options), poolclass=sa.NullPool
+    )
     with engine.begin() as connection, pytest.raises(DataError):
         connection.execute(users.insert().values(email=FITS + "a"))
     assert reencrypt(engine, users.c.email, from_plaintext=True, allowed_triggers=["harmless"]).rewritten == 1
     assert db.run("SELECT year(geändert) FROM users") == [(2020,)]
+    with engine.begin() as connection:
+        connection.execute(users.insert().values(email=FITS))
+        assert connection.scalars(sa.select(users.c.email).where(users.c.email == FITS)).all() == [FITS]
 
 
 def test_a_literal_is_written_only_to_a_column_that_holds_every_value(db):
@@ -190,6 +197,29 @@ def test_consecutive_writes_share_a_look_up_until_another_statement_runs(db):
         connection.exec_driver_sql("ALTER TABLE users MODIFY email varchar(200) CHARACTER SET latin1")
         with pytest.raises(DataError, match=r"varchar\(200\)"):
             connection.execute(users.insert().values(email=ADA))
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+@pytest.mark.parametrize("options", [{"isolation_level": "AUTOCOMMIT"}, {"connect_args": {"autocommit": True}}])
+def test_a_column_that_is_narrowed_under_autocommit_cuts_no_cell(db, monkeypatch, driver, options):
+    users = db.define("users", "blob")
+    engine = sa.create_engine(db.engine.url.set(drivername=driver), poolclass=sa.NullPool, **options)
+    with engine.connect() as connection:
+        connection.execute(users.insert().values(email=FITS))
+        db.run("ALTER TABLE users MODIFY email varbinary(130)")
+        with pytest.raises(DataError, match=r"varbinary\(130\)"):
+            connection.execute(users.insert().values(email=FITS + "a"))
+    db.run("UPDATE users SET email = 'ada'")
+    encrypt_all = cells.Cells.encrypt_all
+
+    def encrypt_while_it_is_narrowed(self, values):
+        db.run("ALTER TABLE users MODIFY email varbinary(100)")
+        return encrypt_all(self, values)
+
+    monkeypatch.setattr(cells.Cells, "encrypt_all", encrypt_while_it_is_narrowed)
+    with pytest.raises(ValueError, match="rolled back"):
+        reencrypt(engine, users.c.email, from_plaintext=True)
+    assert db.run("SELECT email FROM users") == [(b"ada",)]
 
 
 def test_a_blob_of_an_earlier_release_refuses_only_the_longest_values(db):
