@@ -8,7 +8,7 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy import orm
 from sqlalchemy.dialects import mysql
-from sqlalchemy.exc import DataError, IntegrityError, OperationalError
+from sqlalchemy.exc import DataError, DBAPIError, IntegrityError, OperationalError
 
 from basics.unique_keys import create_key
 from qkms_client.sqlalchemy import EncryptedString, Reencryption, blind_index, cells, reencrypt, rotation
@@ -302,6 +302,8 @@ def test_the_migration_encrypts_a_column(db, guide, kind):
     user = guide.User
     assert db.run(sa.select(user.id, user.email).where(user.email.in_([ADA, EVE]))) == [(1, ADA), (2, EVE)]
     assert all(b"example" not in cell for (cell,) in db.run("SELECT email FROM users"))
+    with pytest.raises(DBAPIError, match="(?i)constraint"):
+        db.run("UPDATE users SET email = 'plain' WHERE id = 1")
     for refused in (EVE, None):
         with pytest.raises(IntegrityError):
             db.run(sa.insert(user).values(email=refused))
