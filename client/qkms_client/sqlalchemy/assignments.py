@@ -9,7 +9,8 @@ from sqlalchemy import event
 from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.orm import Mapper
 
-from qkms_client.sqlalchemy.columns import EncryptedString, EncryptedType, Stored, find_encrypted
+from qkms_client.sqlalchemy.columns import EncryptedString, EncryptedType, find_encrypted
+from qkms_client.sqlalchemy.stored import Stored
 
 _ATTRIBUTES = "qkms_attributes"
 """This entry of a column's `info` has its names in the ORM, which a statement on the bare table lacks."""

@@ -42,7 +42,7 @@ def db(kms, engine):
 
     def require_refusal(column):
         for value in (ADA.encode(), ADA, ADA * 10, "", b"\x01"):
-            with pytest.raises(DBAPIError, match="(?i)constraint"):
+            with pytest.raises(DBAPIError, match=r"(?i)constraint"):
                 bypass(column, value)
 
     def add(column):
@@ -89,7 +89,8 @@ def test_the_check_outlasts_migrations(db, engine):
 
     def migrate(change):
         with engine.begin() as connection:
-            with Operations(MigrationContext.configure(connection)).batch_alter_table("users") as batch:
+            operations = Operations(MigrationContext.configure(connection))
+            with operations.batch_alter_table("users") as batch:
                 change(batch)
 
     migrate(lambda batch: batch.add_column(sa.Column("email", Ciphertext())))

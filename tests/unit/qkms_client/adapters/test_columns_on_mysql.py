@@ -302,7 +302,7 @@ def test_the_migration_encrypts_a_column(db, guide, kind):
     user = guide.User
     assert db.run(sa.select(user.id, user.email).where(user.email.in_([ADA, EVE]))) == [(1, ADA), (2, EVE)]
     assert all(b"example" not in cell for (cell,) in db.run("SELECT email FROM users"))
-    with pytest.raises(DBAPIError, match="(?i)constraint"):
+    with pytest.raises(DBAPIError, match=r"(?i)constraint"):
         db.run("UPDATE users SET email = 'plain' WHERE id = 1")
     for refused in (EVE, None):
         with pytest.raises(IntegrityError):
