@@ -126,12 +126,14 @@ def test_a_user_who_may_only_insert_stores_what_fits(db, table):
     users = db.define(table, "varbinary(130)")
     db.run(f"CREATE USER {db.name}@localhost")
     db.run(f"GRANT INSERT ON {db.name}.* TO {db.name}@localhost")
+    db.run(f"CREATE DATABASE {db.name}_other")
+    db.run(f"CREATE TABLE {db.name}_other.{table} LIKE {table}")
     with sa.create_engine(db.engine.url.set(username=db.name), poolclass=sa.NullPool).begin() as connection:
         connection.execute(users.insert().values(email=FITS))
         with pytest.raises(DataError):
             connection.execute(users.insert().values(email=FITS + "a"))
         with pytest.raises(OperationalError, match="denied"):
-            connection.execution_options(schema_translate_map={None: "mysql"}).execute(
+            connection.execution_options(schema_translate_map={None: f"{db.name}_other"}).execute(
                 users.insert().values(email=FITS)
             )
     assert db.run(users.select()) == [(1, FITS)]

@@ -185,6 +185,7 @@ def test_a_row_cannot_move_between_the_query_and_the_write(db, engine):
             if statement.startswith("INSERT"):
                 with pytest.raises(DBAPIError, match=r"(?i)lock"):
                     mover.execute(sa.select(users.c.id).with_for_update(nowait=True))
+                mover.rollback()
 
         with pytest.raises(IntegrityError):
             writer.execute(users.insert().values(email=ADA))
