@@ -16,7 +16,7 @@ from runbooks.walkthrough import Shell
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-INIT = "qkms-node init --ca example/ca --for-restore --new-operators-only --dir new --node node-1=10.0.0.1"
+INIT = "qkms-node init --ca example/ca --for-restore --dir new --node node-1=10.0.0.1"
 RESTORE = "qkms backup restore keys.backup --passphrase-file passphrase"
 SERVE = "qkms-node serve --config node.toml"
 

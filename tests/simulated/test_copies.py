@@ -60,6 +60,7 @@ async def test_a_copy_of_the_leader_does_no_harm(sim, way, plan):
     host = sim.leader
     await run_copy(begin_episode(sim, host), way)
     assert sim.runtime.reached["a copy runs beside the cluster"]
+    assert bool(sim.runtime.reached["a stale survivor is refused"]) == (way == "stale survivor")
     await asyncio.sleep(TIDY_S)  # a node reads a file only when it lists it for the second time
     assert await is_warned(sim, host.name) == (way == "clone")
 
@@ -73,9 +74,10 @@ async def test_a_rehearsal_serves_without_a_kme_once_it_is_unsealed(sim):
     assert sim.runtime.reached["a copy runs beside the cluster"]
 
 
-@pytest.mark.parametrize("way", ["continue-alone", "clone"])
+@pytest.mark.parametrize("way", ["continue-alone", "clone", "stale survivor"])
 def test_the_invariant_notices_a_missing_guard(monkeypatch, way):
     monkeypatch.setattr(failover, "find_live_quorum", lambda *_: asyncio.sleep(0, ""))
+    monkeypatch.setattr(failover, "find_newer_changes", lambda *_: None)
     monkeypatch.setattr(Branch, "has", lambda *_: True)
 
     @simulated(policy="pqc_only")

@@ -43,6 +43,8 @@ class Survey:
         covered: Revisions up to which their histories are part of the restored state, or were compared with it.
         has_own_end: Whether the last state of the restored history is restored, or among `ends`.
         losses: What the restored history and its ancestors gave up.
+        last_revision: The highest revision in the folders.
+        rival_revision: The highest revision of the branches and histories that went on beside the restored one.
     """
 
     covered: list[int] = field(default_factory=list)
@@ -50,6 +52,8 @@ class Survey:
     has_own_end: bool = False
     warnings: list[str] = field(default_factory=list)
     losses: list[str] = field(default_factory=list)
+    last_revision: int = 0
+    rival_revision: int = 0
 
 
 def find_folders(segments: str | Path | None, audit: Sequence[str | Path]) -> list[Path]:
@@ -80,7 +84,12 @@ def survey_folders(
         if problem := inventory.describe_read_error():
             raise BackupInvalid(problem)
         histories += (each for each in inventory.histories if each.cluster_id == backup.info.cluster_id)
+        current = inventory.list_current(backup.info.cluster_id)
+        if any(each.id == backup.info.history for each in current):
+            rivals = (each for each in current if (each.id, each.branch) != (backup.info.history, branch))
+            survey.rival_revision = max([survey.rival_revision, *(each.revision for each in rivals)])
         survey.warnings += (f"{path} is not compared: {why}" for path, why in inventory.unreadable.items())
+    survey.last_revision = max((each.revision for each in histories), default=0)
     for start, parent in _list_forks(backup.history_start, histories):
         if not lacks_base(start):
             survey.covered.append(start.base_revision)

@@ -14,7 +14,6 @@ from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.consensus.model.settings import MIB
 from qkms_node.ledger.state import State
 from qkms_node.pki.csr import node_uri
-from qkms_node.service.cluster.bootstrap_mark import may_bootstrap
 from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.site_file import load_sites
@@ -74,7 +73,6 @@ def make_replica_factory(config: Config, links: Links) -> Callable[[StateMachine
             ),
             joining=config.cluster.joining,
             remembered={m.id: m.raft_address for m in members.remembered},
-            may_bootstrap=may_bootstrap(config),
             witnesses=members.remembered_witnesses,
             is_report=is_report,
             dial=raft.dial,

@@ -95,22 +95,32 @@ def accept_loss(data_dir: Path, *, confirmed: bool, of_witness: bool = False) ->
 @config_option
 @_yes_option
 @click.option("--take-over", is_flag=True, help="Replace the cluster even if it still has a quorum.")
-def continue_alone_command(config_file: Path | None, yes: bool, take_over: bool) -> None:
+@click.option(
+    "--ignore-newer-backups",
+    is_flag=True,
+    help="Continue although the backup folder has changes that this node lacks, or cannot be read.",
+)
+def continue_alone_command(
+    config_file: Path | None, yes: bool, take_over: bool, ignore_newer_backups: bool
+) -> None:
     """Make this node the only member, after a majority was lost for good.
 
-    It first asks the other members, and refuses while they have a quorum. For a drill, use rehearse.
+    It first asks the other members, and refuses while they have a quorum. It also refuses if the backup folder has
+    newer changes than this node. For a drill, use rehearse.
 
     Without --yes it only explains the consequences. If the configuration has no section [enrol], --yes adds one,
     so that other nodes can join.
     """
     path = find_config(config_file)
     config = load_config(path)
-    print(continue_alone(config, confirmed=yes, takes_over=take_over))
+    print(continue_alone(config, confirmed=yes, takes_over=take_over, ignores_backups=ignore_newer_backups))
     if config.enrol is None:
         print(add_enrol_section(path, config))
 
 
-def continue_alone(config: Config, *, confirmed: bool, takes_over: bool = False) -> str:
+def continue_alone(
+    config: Config, *, confirmed: bool, takes_over: bool = False, ignores_backups: bool = False
+) -> str:
     """Makes this stopped node the only member; returns the result as a message.
 
     Raises NotChanged, QuorumAlive, and the errors of Survivor.
@@ -130,8 +140,10 @@ def continue_alone(config: Config, *, confirmed: bool, takes_over: bool = False)
                 asyncio.run(failover.require_lost_quorum(config, survivor))
             members = ", ".join(sorted(log.members))
             warning = _ALONE_WARNING.format(index=log.index, term=log.term, members=members)
-            raise NotChanged("\n".join([warning, *doubtful]))
-        asyncio.run(failover.fail_over(config, survivor, takes_over=takes_over))
+            newer = "" if takes_over or ignores_backups else failover.explain_newer_backups(config, survivor)
+            refusal = [f"\nWith --yes alone, this command will refuse, because {newer}"] if newer else []
+            raise NotChanged("\n".join([warning, *doubtful, *refusal]))
+        asyncio.run(failover.fail_over(config, survivor, takes_over=takes_over, ignores_backups=ignores_backups))
     lines = [f"{me} is now the only member of {config.cluster.id}. Start it, and then:"]
     if config.ca is None or config.ca.key_file is None:
         lines.append(f"  qkms cert intermediate {me} --ca FOLDER    # unless it signs certificates already")

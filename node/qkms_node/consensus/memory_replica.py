@@ -90,6 +90,9 @@ class LocalReplica:
     def set_fence(self, fence: Fence) -> None:
         """Does nothing: there is no other member."""
 
+    def forbid_bootstrap(self) -> None:
+        """Does nothing: this replica never waits for a leader."""
+
     def status(self) -> ReplicaStatus:
         """Reports a leader, or a follower while cut off."""
         cut = self._cut_s is not None

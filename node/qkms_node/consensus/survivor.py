@@ -8,7 +8,8 @@ A lost member that returns is refused, because it is no longer in the configurat
 """
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -62,9 +63,11 @@ class Survivor:
         self._lock = lock_data_dir(data_dir)
         try:
             self._journal = DurableJournal(data_dir / "journal", cluster_id, node_id, Limits().segment_bytes)
-            snapshot = _newest(SnapshotStore(data_dir / "snapshots", cluster_id))
+            self._snapshots = SnapshotStore(data_dir / "snapshots", cluster_id)
+            snapshot = _newest(self._snapshots)
             if snapshot is not None and not self._covers(snapshot):
                 self._journal.reset(snapshot.index, snapshot.term)
+            self.snapshot_index = snapshot.index if snapshot else 0
             self.log = self._read(snapshot, initial_members)
         except BaseException:
             os.close(self._lock)
@@ -91,6 +94,18 @@ class Survivor:
                 uncommitted += batch[1] if entry[1] > committed else ()
         _, index, term = self._journal[-1]
         return Log(term, index, time_ms, configuration.members, tuple(uncommitted), tuple(configuration.voters))
+
+    def read_snapshot(self) -> Iterator[bytes]:
+        """Yields the state machine's chunks from the newest snapshot; none if there is no snapshot."""
+        if (reader := self._snapshots.open_newest()) is not None:
+            with closing(reader):
+                yield from reader.chunks()
+
+    def read_commands(self) -> Iterator[tuple[int, bytes]]:
+        """Yields each command after that snapshot with its time, whether or not it is committed."""
+        for entry in self._journal[1:]:
+            if entry[1] > self.snapshot_index and (batch := decode_batch(entry)) is not None:
+                yield from ((batch[0], command) for command in batch[1])
 
     def require_others(self) -> list[str]:
         """Returns the members that this one would give up. Raises NotASurvivor."""

@@ -52,6 +52,11 @@ class FolderIdentity:
                 str(self._path),
             )
 
+    def is_replaced(self) -> bool:
+        """Whether this node has used another folder at the path. Adopts nothing. Blocks; raises OSError."""
+        mark = self._recall()
+        return mark is not None and not lookup.exists(mark)
+
     def _recall(self) -> Path | None:
         try:
             return self._locate_mark(self._memory.read_bytes())

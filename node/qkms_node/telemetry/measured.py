@@ -89,6 +89,10 @@ class MeasuredReplica:
         """See Replica.set_fence."""
         self._inner.set_fence(fence)
 
+    def forbid_bootstrap(self) -> None:
+        """See Replica.forbid_bootstrap."""
+        self._inner.forbid_bootstrap()
+
     def status(self) -> ReplicaStatus:
         """See Replica.status."""
         return self._inner.status()

@@ -38,7 +38,8 @@ def lose_site(cluster):
     shell.servers.pop("west").kill()
 
     assert "nothing was changed" in cluster.type_at("east-2", inspect, status=1)
-    cluster.type_at("east-2", continue_alone)
+    assert "this node lacks" in cluster.type_at("east-2", split_commands(continue_alone)[0], status=1)
+    cluster.type_at("east-2", *cluster.read("recovery", "The survivor is behind its backups", names))
     cluster.hosts.destroy(cluster.nodes.pop(WITNESS))
     shell.wait_until("qkms status", "^history: ")
     _repeat_lost_revocations(cluster)
@@ -90,8 +91,8 @@ def _restore(cluster):
     _, _, init, copy, install, preview, restore = cluster.read("restore", "Restore a cluster", in_west)
     assert "supply" not in shell.run(use_topology(init, "example"))
     install_nodes(cluster, copy, install)
-    planned = shell.run(preview, typed=cluster.shares)
-    assert "would accept" in planned
+    planned = shell.run(preview, typed=cluster.shares, status=REFUSED)
+    assert "may allow more than the lost cluster did" in planned
     _undo_differences(cluster, planned)
     with_old_certificate = restore.replace("example/operator/profile-west.toml", "alice/profile.toml")
     assert "dates from before" in shell.run(with_old_certificate, typed=cluster.shares, status=REFUSED)

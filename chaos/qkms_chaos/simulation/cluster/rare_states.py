@@ -39,6 +39,7 @@ RARE_STATES = (
     "a pod outlives the node that it lists",
     "a survivor continues alone",
     "a copy runs beside the cluster",
+    "a stale survivor is refused",
     "an old majority returns",
     "a ciphertext's version is lost",
     "a watch continues into a new history",

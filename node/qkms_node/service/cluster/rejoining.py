@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from qkms.sentences import Text
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica
-from qkms_node.service.cluster.bootstrap_mark import explain_missing_data, may_bootstrap, save_mark
+from qkms_node.service.cluster.bootstrap_mark import explain_no_bootstrap, save_mark
 from qkms_node.service.cluster.member_file import member_file, save_members, select_unlisted
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.site_file import KnownSites, save_sites, site_file
@@ -23,6 +23,7 @@ PERIOD_S = 0.5
 class Rejoining:
     """Updates the member file, the site file and the bootstrap mark from the ledger.
 
+    Create it before the replica starts, because it decides whether that may bootstrap a cluster.
     `warning` is a text for the node's status; it is empty if nothing is wrong.
     """
 
@@ -38,9 +39,10 @@ class Rejoining:
         self._saved_sites = members.sites
         self._is_marked = False
         self._mark_problem = ""
-        waits = not (config.cluster.joining or may_bootstrap(config))
-        self._needs_mark = not (waits or config.cluster.joining)
-        self._missing_data = explain_missing_data(config) if waits else ""
+        if problem := explain_no_bootstrap(config):
+            replica.forbid_bootstrap()
+        self._needs_mark = not (problem or config.cluster.joining)
+        self._missing_data = "" if config.cluster.joining else problem
         self.warning = ""
 
     async def run(self) -> None:

@@ -90,7 +90,7 @@ def test_a_restore_inherits_the_approvers_and_the_listeners_that_the_chart_mount
 
 def test_a_forgotten_inherit_leads_to_the_file_of_the_lost_node():
     init("--approver alice --approver bob")
-    restore = "--ca qkms/ca --for-restore --new-operators-only"
+    restore = "--ca qkms/ca --for-restore"
     path = Path("qkms/qkms-0/node.toml")
     init(restore)
     for _ in range(2):
@@ -151,12 +151,12 @@ def test_a_node_joins_a_reformatted_kustomization_and_is_part_of_a_restore():
     assert "qkms-2 and qkms-3" in init("--ca qkms/ca --for-restore --node qkms-0=qkms-0.qkms.qkms.svc")
 
 
-def test_a_restore_keeps_the_types_without_the_folders_of_the_nodes():
+def test_a_restore_gets_new_types_so_that_it_cannot_replace_the_secrets_of_running_nodes():
     init()
     types = list_types()
     shutil.rmtree("qkms/qkms-1")
     said = init("--ca qkms/ca --for-restore")
-    assert list_types() == types
+    assert set(list_types()).isdisjoint(types)
     assert "yaml.old" not in said
     assert "secret generic" not in said
 

@@ -53,9 +53,9 @@ def test_every_node_gets_the_settings_at_its_own_address():
     assert (witness.integrations.kmip, witness.backup, witness.qkd) == (None, None, None)
 
 
-def test_a_restore_that_admits_old_operators_gets_a_warning():
-    assert "a revoked operator" in init("--ca witness/ca --for-restore --topology new.toml --dir new")
-    assert load(Path("new/west-1/node.toml")).cluster.new_operators_since_ms is None
+def test_a_restore_never_admits_old_operators():
+    init("--ca witness/ca --for-restore --topology new.toml --dir new")
+    assert load(Path("new/west-1/node.toml")).cluster.new_operators_since_ms is not None
     assert "add --for-restore" in init("--new-operators-only --node n=10.0.1.1", succeeds=False)
 
 

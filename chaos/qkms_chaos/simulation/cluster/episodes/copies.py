@@ -24,13 +24,14 @@ from qkms_client import AsyncClient, Profile, QkmsError
 from qkms_client.formats.inventory import take_inventory
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.node import Config
+from qkms_node.consensus.survivor import NotASurvivor
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.marks import read_branch
 from qkms_node.service.backups.continuous import PROMISE_S
 from qkms_node.service.cluster import failover, losses
 from qkms_node.setup.rehearsal import configure_rehearsal
 
-WAYS = ("continue-alone", "late start", "rehearsal", "clone")
+WAYS = ("continue-alone", "late start", "rehearsal", "clone", "stale survivor")
 _COPY = "copy"
 _PORT = 9291
 _CLONE_BACKUP_S = 4.0
@@ -50,6 +51,8 @@ async def run_copy(episode: EpisodeContext, way: str = "") -> None:
     async with _keep_writing(cluster, host) as acknowledged:
         if way in ("rehearsal", "clone"):
             await _run_elsewhere(cluster, host, is_clone=way == "clone")
+        elif way == "stale survivor":
+            await _continue_from_behind(cluster, host)
         else:
             await _run_in_place(cluster, host, is_started_late=way == "late start")
         await cluster.wait_until(partial(is_whole, episode), SETTLE_S)
@@ -125,6 +128,30 @@ async def _run_in_place(cluster: Cluster, host: Host, *, is_started_late: bool) 
             return
         cluster.truth.given_up.add(host.name)
     await asyncio.sleep(PROMISE_S)
+
+
+async def _continue_from_behind(cluster: Cluster, writer: Host) -> None:
+    """Tries to continue alone, behind a firewall, on a member that lacks a key of the writer's backup folder."""
+    host = next((each for each in cluster.holders if each is not writer), None)
+    if host is None or writer.config is None:
+        return
+    backup = writer.config.backup
+    with host.keep_down():
+        await host.stop()
+        try:
+            await cluster.operator.create_key("only-in-the-folder")
+        except QkmsError:  # the others have no quorum
+            return
+        await asyncio.sleep(PROMISE_S)
+        original = host.disk.image()
+        try:
+            with cluster.isolate(host.name):
+                await type_command(cluster, host, lambda config: fail_over(replace(config, backup=backup)))
+        except NotASurvivor:
+            cluster.runtime.reach("a stale survivor is refused")
+        else:
+            cluster.runtime.breach("copies-do-no-harm", f"{host.name} has given up a key that its backups have")
+        host.disk.go_back(original)
 
 
 async def _run_elsewhere(cluster: Cluster, host: Host, *, is_clone: bool) -> None:
@@ -213,11 +240,11 @@ async def fail_over(config: Config, *, takes_over: bool = False) -> None:
 async def type_command(cluster: Cluster, host: Host, command: Callable[[Config], Awaitable[None]]) -> None:
     """Runs a command on the machine of a stopped node, with that machine's view of the network."""
 
-    async def run() -> failover.QuorumAlive | None:
+    async def run() -> Exception | None:
         assert host.config is not None
         try:
             await command(host.config)
-        except failover.QuorumAlive as refusal:  # an exception that leaves a process counts as its crash
+        except (failover.QuorumAlive, NotASurvivor) as refusal:  # one that leaves a process counts as its crash
             return refusal
         return None
 

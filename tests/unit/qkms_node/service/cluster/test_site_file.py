@@ -53,7 +53,7 @@ def restart(config):
 async def remember(config, members, state, current=True):
     store = SimpleNamespace(view=lambda: nullcontext(state))
     freshness = SimpleNamespace(bound_s=1, within=lambda _: current)
-    replica = SimpleNamespace(status=lambda: SimpleNamespace(may_vote=True))
+    replica = SimpleNamespace(status=lambda: SimpleNamespace(may_vote=True), forbid_bootstrap=lambda: None)
     return await Rejoining(config, members, store, freshness, replica)._step()
 
 

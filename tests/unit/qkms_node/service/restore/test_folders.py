@@ -207,7 +207,8 @@ async def test_a_compromise_in_a_later_history_survives_a_recovery(site):
         await create(site, "other")
         await site.wait_until_copied(b"keys/other")
     async with site.run("restored") as kms:
-        await kms.restore_backup(io.BytesIO(first.read_bytes()), "node-1", shares=site.shares.texts)
+        file = io.BytesIO(first.read_bytes())
+        await kms.restore_backup(file, "node-1", shares=site.shares.texts, ignore_newer_backups=True)
         await create(site, "new")
         await kms.compromise_version("leaked", 1)
         await erase(kms, "leaked", is_active=False)
@@ -224,7 +225,8 @@ async def test_a_rehearsal_is_told_from_a_restore_even_if_production_is_idle(sit
         await site.wait_until_written()
         production = site.node.ledger()
     async with site.run("rehearsal") as kms:
-        await kms.restore_backup(io.BytesIO(first.read_bytes()), "node-1", shares=site.shares.texts)
+        file = io.BytesIO(first.read_bytes())
+        await kms.restore_backup(file, "node-1", shares=site.shares.texts, ignore_newer_backups=True)
         await create(site, "trial")
     rehearsed = choose_backup(site.folder, None)
     assert rehearsed != first, "so far, it is a restore after a loss"

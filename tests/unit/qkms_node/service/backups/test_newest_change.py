@@ -1,0 +1,78 @@
+"""A backup folder that cannot be read is unknown, and never counts as empty."""
+
+import errno
+import threading
+
+import pytest
+from msgspec.structs import replace
+
+from one_node import local_node
+from qkms.fs import lookup
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms.v1 import cluster_pb2 as pb
+from qkms_node.config.backup import BackupSection
+from qkms_node.ledger.state import Refusal
+from qkms_node.service.backups import newest_change
+from qkms_node.service.cluster.bootstrap_mark import explain_no_bootstrap
+from qkms_node.service.cluster.failover import explain_newer_backups
+from qkms_node.service.folder_identity import FolderIdentity
+from qkms_node.service.restore.safeguards import require_no_loss
+
+
+@pytest.fixture
+def config(tmp_path):
+    made = local_node.config(tmp_path, DevelopmentPki(tmp_path / "pki").issue(Identity("node", "node-1")), ())
+    return replace(made, backup=BackupSection(dir=tmp_path / "backups"))
+
+
+def restore(config, **options):
+    require_no_loss(config, pb.RestoreReport(cluster_id=config.cluster.id), pb.RestoreOptions(**options))
+
+
+def require_refusals(config, cause):
+    assert cause in explain_no_bootstrap(config)
+    assert cause in explain_newer_backups(config, None)
+    assert "--yes --ignore-newer-backups" in explain_newer_backups(config, None)
+    with pytest.raises(Refusal) as refusal:
+        restore(config)
+    assert cause in refusal.value.message
+    assert "it is unknown" in refusal.value.message
+    restore(config, ignore_newer_backups=True)
+
+
+@pytest.mark.parametrize("content", ["no folder", "nothing", "damaged files"])
+def test_a_folder_without_changes_stops_no_recovery(config, content):
+    if content != "no folder":
+        (config.backup.dir / "segments").mkdir(parents=True)
+    if content == "damaged files":
+        (config.backup.dir / f"{config.cluster.id}-20270101T000000Z-r9-node-1.backup").write_bytes(b"damaged")
+        (config.backup.dir / f"segments/{config.cluster.id}@0@000000000001-000000000001.segment").touch()
+    assert explain_no_bootstrap(config) == ""
+    assert explain_newer_backups(config, None) == ""
+    restore(config)
+
+
+def test_a_folder_that_hangs_is_unknown(config, monkeypatch):
+    released = threading.Event()
+    monkeypatch.setattr(newest_change, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(lookup, "list_folder", lambda *_: released.wait() and [])
+    try:
+        require_refusals(config, "it has not answered")
+    finally:
+        released.set()
+
+
+def test_a_folder_that_fails_is_unknown(config):
+    config.backup.dir.symlink_to(config.backup.dir)
+    with pytest.raises(OSError, match=f"Errno {errno.ELOOP}") as error:
+        config.backup.dir.stat()
+    require_refusals(config, error.value.strerror)
+
+
+def test_a_bare_mount_point_is_unknown_to_a_node_that_has_used_the_folder(config):
+    config.backup.dir.mkdir()
+    FolderIdentity(config.backup.dir, config.node).require()
+    assert explain_newer_backups(config, None) == ""
+    config.backup.dir.rename(config.backup.dir.with_name("unmounted"))
+    config.backup.dir.mkdir()
+    require_refusals(config, "it may not be mounted")
