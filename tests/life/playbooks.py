@@ -134,6 +134,9 @@ def test_the_twelve_commands_end_at_ok(site):
 def test_a_second_run_changes_nothing_and_needs_neither_the_folders_nor_local_sudo(site):
     site.run("rm -r dist; cp -r /srv/releases/new dist")
     site.write_inventory(BECOME)
+    if "can-restart" not in site.run("qkms cluster --help"):
+        assert "pipx install --force" in site.refuse("upgrade")
+    site.run(f"{split_commands(CREATE)[0]} --force")
     assert not list_changed(site.play("install"))
     listing = "sudo find /etc /opt/qkms -path '*__pycache__*' -o -type f -printf '%p %T@\\n' | sort | sha256sum"
     before = site.run(listing, on=2), read_starts(site, 1, 2, 3)
@@ -191,7 +194,6 @@ def test_an_interrupted_upgrade_finishes_and_no_call_has_failed(site, service):
     assert list_changed(output) == ["node-3"]
     assert output.count(f"reports qkms {version('qkms')}") == 3
     assert "DEPRECATION" not in output
-    site.run(f"{split_commands(CREATE)[0]} --force")
     statuses = json.loads(site.run("qkms status --json"))
     assert {status["version"] for status in statuses.values()} == {version("qkms")}
     site.wait_until("qkms status", OK)

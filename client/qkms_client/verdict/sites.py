@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
 
-from qkms.findings import CATALOGUE, name_link
+from qkms.findings import CATALOGUE
 from qkms_client.types import NodeStatus
 from qkms_client.verdict.checks import describe_duration
 from qkms_client.verdict.findings import Finding, build_finding
@@ -21,12 +21,12 @@ from qkms_client.verdict.members import (
     is_superseded,
     list_slow_disks,
 )
+from qkms_client.verdict.rejoining import LinkReports, explain_no_keys, requires_qkd
 
-_WITHOUT_KEYS = ("link-down", "store-empty", "qber-high")
 _OF_CONNECTIONS = ("no-quorum", "site-not-served", "connection-broken", "node-lagging", "may-not-vote")
 _REPAIR_LINK = (
-    "First repair the QKD link or start its KMEs, because raft.link_keys is require_qkd, and the nodes cannot "
-    "connect without its keys. Check it with qkms links "
+    "First repair the QKD link, its KMEs or its QBER gauge, because raft.link_keys is require_qkd, and the nodes "
+    "cannot connect without its keys. The cause is shown by qkms links "
     "(docs/operate/troubleshooting.md#a-node-that-requires-qkd-keys-stays-disconnected)"
 )
 
@@ -90,7 +90,14 @@ def check_connections(found: Survey) -> Iterator[Finding]:
             yield build_finding("connection-broken", message, subjects=(one, other))
 
 
-def blame_link(finding: Finding, found: Survey) -> Finding:
+def may_wait_for_keys(responses: Responses) -> bool:
+    """Whether a node requires QKD keys and a connection is missing, so that `blame_link` needs the links."""
+    statuses = [each for each in responses.values() if isinstance(each, NodeStatus)]
+    is_broken = any(peer.silent or not peer.connected for each in statuses for peer in each.members)
+    return is_broken and any(map(requires_qkd, statuses))
+
+
+def blame_link(finding: Finding, found: Survey, links: LinkReports) -> Finding:
     """Advises the repair of the QKD link, if the finding is about nodes that wait for its keys to connect.
 
     While a member gives no status, there may be a second cause, so the finding's own advice follows.
@@ -99,17 +106,13 @@ def blame_link(finding: Finding, found: Survey) -> Finding:
         return finding
     waiting = set()
     for node, status in found.statuses.items():
-        failed = {each.subject for each in status.findings if each.code in _WITHOUT_KEYS}
         for peer in status.members:
             is_cut_off = peer.id in found.statuses and (peer.silent or not peer.connected)
-            if is_cut_off and name_link(node, peer.id) in failed and _requires_qkd(found, node, peer.id):
+            lacks_keys = is_cut_off and explain_no_keys(links, node, peer.id)
+            if lacks_keys and (requires_qkd(status) or requires_qkd(found.statuses[peer.id])):
                 waiting |= {node, peer.id}
     waiting |= {member.site for member in found.members if member.id in waiting}
     if not waiting or (finding.name != "no-quorum" and not waiting.issuperset(finding.subjects)):
         return finding
     rest = f". {finding.advice}" if len(found.statuses) < len(found.members) else ""
     return replace(finding, advice=_REPAIR_LINK + rest)
-
-
-def _requires_qkd(found: Survey, *nodes: str) -> bool:
-    return any(found.statuses[node].settings.get("raft.link_keys") == "require_qkd" for node in nodes)

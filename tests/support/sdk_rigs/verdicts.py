@@ -4,6 +4,7 @@ from datetime import timedelta
 
 from qkms_client import NodeFinding
 from qkms_client.codec.mapping import record
+from qkms_client.types import Link, LinkState
 from qkms_client.verdict.credentials import Caller, Certificate
 from qkms_client.verdict.findings import CRITICAL, WARNINGS
 from qkms_client.verdict.judge import judge
@@ -33,6 +34,11 @@ def names(responses, caller=CALLER, **options):
     found = [finding.name for finding in judge(responses, NOW, caller, **options).findings]
     assert set(found) <= {*CRITICAL, *WARNINGS}
     return found
+
+
+def describe_link(node, peer, state=LinkState.UP, error=""):
+    """Returns a link as `node` reports it."""
+    return Link(peer, node, peer, "kme", "far", state, 0.03, None, 100, None, 256, error, NOW, node)
 
 
 def send(*reports):

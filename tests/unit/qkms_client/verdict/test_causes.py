@@ -8,7 +8,7 @@ from qkms.findings import CATALOGUE, name_link, report_link
 from qkms_client import NodeFinding
 from qkms_client.verdict.judge import Level, judge
 from sdk_rigs.statuses import NOW, DescribedNode, change, respond
-from sdk_rigs.verdicts import CALLER, at, everywhere, send, three
+from sdk_rigs.verdicts import CALLER, at, describe_link, everywhere, send, three
 
 SITES = {"e1": "east", "w1": "west", "w2": "west"}
 
@@ -47,7 +47,8 @@ def test_grouping_does_not_change_what_is_ignored(nodes, level, is_grouped):
 
 @pytest.mark.parametrize("link_keys", ["prefer_qkd", "require_qkd"])
 def test_nodes_that_need_qkd_keys_to_connect_blame_the_link_and_not_the_network(link_keys):
-    findings = judge(cut_fibre(has_raft=False, link_keys=link_keys), NOW, CALLER).findings
+    links = {node: [describe_link(node, "e1", error="the QBER is unknown")] for node in ("w1", "w2")}
+    findings = judge(cut_fibre(has_raft=False, link_keys=link_keys), NOW, CALLER, links=links).findings
     advice = {each.name: each.advice for each in findings if each.name != "link-down"}
     assert advice.keys() == {"site-not-served", "connection-broken", "node-lagging"}
     for text in advice.values():
@@ -58,7 +59,8 @@ def test_nodes_that_need_qkd_keys_to_connect_blame_the_link_and_not_the_network(
 
 def test_a_broken_network_is_not_blamed_on_a_link_that_works():
     responses = everywhere(cut_fibre(has_raft=False, link_keys="require_qkd"), findings=())
-    assert all("network" in each.advice for each in judge(responses, NOW, CALLER).findings)
+    links = {node: [describe_link(node, "e1")] for node in ("w1", "w2")}
+    assert all("network" in each.advice for each in judge(responses, NOW, CALLER, links=links).findings)
 
 
 def test_an_overload_is_one_finding_and_the_headline_does_not_claim_that_calls_work():
