@@ -101,7 +101,7 @@ def test_daily_work_and_emergencies(shell):
     shell.start("restored")
     shares = " ".join(f"--share-file {path}" for path in sorted((shell.folder / "safe").iterdir())[:3])
     assert "access.approvers" not in shell.run_approved(
-        f"qkms backup restore keys.backup {shares}", "from a backup"
+        f"qkms --profile restored/operator/profile.toml backup restore keys.backup {shares}", "from a backup"
     )
     assert "secret\n" in shell.run_approved("qkms decrypt payments < encrypted", "plaintext")
 

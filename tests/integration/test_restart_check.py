@@ -56,7 +56,7 @@ def test_no_node_is_upgraded_while_a_gauge_has_failed(make_world, gauge, tmp_pat
 
         content = reading.read_text()
         reading.unlink()
-        shell.wait_until("qkms status", r"\[qber-unknown\]")
+        shell.wait_until("qkms status | grep -c qber-unknown", "^[1-9]")
         for node in ("node-1", "node-2"):
             refusal = shell.run(ask.replace("node-1", node), status=REFUSED)
             assert "node-1 may get no QKD key for node-2" in refusal

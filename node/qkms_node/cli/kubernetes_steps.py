@@ -31,7 +31,7 @@ def install_chart(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> Iter
         yield "Under perNode in that file, make each nodeSelector match the machines of the node's site.", []
     if for_restore:
         yield (
-            "Make sure that the old nodes are stopped: with the new Secrets, they could not start again.\n"
+            "Stop the old nodes, and delete their data volumes and Secrets (docs/operate/kubernetes.md).\n"
             "   A rehearsal needs a folder and a namespace of its own.",
             [],
         )

@@ -157,7 +157,7 @@ def test_a_restore_gets_new_types_so_that_it_cannot_replace_the_secrets_of_runni
     shutil.rmtree("qkms/qkms-1")
     said = init("--ca qkms/ca --for-restore")
     assert set(list_types()).isdisjoint(types)
-    assert "yaml.old" not in said
+    assert "delete their data volumes and Secrets" in said
     assert "secret generic" not in said
 
 
