@@ -24,7 +24,8 @@ class AsyncBatchCalls(AsyncRunner):
                 take longer.
 
         Returns:
-            One result or error for each call, in order. A failed call does not affect the others.
+            One result or error for each call, in order. A failed call does not affect the others. The error of a
+            verification is false, so `all(results)` holds only if every signature or MAC is valid.
 
         Raises:
             ValueError: An item has an invalid argument. Nothing is sent then.
