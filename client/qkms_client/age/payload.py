@@ -14,6 +14,7 @@ from typing import BinaryIO
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
+from qkms.awaiting import settle
 from qkms.crypto.hkdf import expand, extract
 from qkms.fs.blocking import wrap_source
 from qkms_client.errors import FileRejected
@@ -22,7 +23,7 @@ CHUNK = 64 * 1024
 _TAG = 16
 _NONCE = 16
 
-Progress = Callable[[int], None]
+Progress = Callable[[int], object]
 Write = Callable[[bytes], object]
 
 
@@ -33,7 +34,7 @@ def encrypt_payload(source: BinaryIO, write: Write, file_key: bytes, done: Progr
     cipher = _build_cipher(file_key, nonce)
     for number, chunk, last in _read_chunks(source, CHUNK):
         write(cipher.encrypt(_chunk_nonce(number, last), chunk, None))
-        done(len(chunk))
+        settle(done(len(chunk)))
 
 
 def decrypt_payload(source: BinaryIO, write: Write, file_key: bytes, done: Progress) -> None:
@@ -44,7 +45,7 @@ def decrypt_payload(source: BinaryIO, write: Write, file_key: bytes, done: Progr
     cipher = _build_cipher(file_key, _read_nonce(source))
     for number, chunk, last in _read_chunks(source, CHUNK + _TAG):
         write(_decrypt_chunk(cipher, number, chunk, last))
-        done(len(chunk))
+        settle(done(len(chunk)))
 
 
 def copy_payload(source: BinaryIO, write: Write, file_key: bytes, done: Progress) -> None:
@@ -58,7 +59,7 @@ def copy_payload(source: BinaryIO, write: Write, file_key: bytes, done: Progress
         if last:
             _decrypt_chunk(_build_cipher(file_key, nonce), number, chunk, last)
         write(chunk)
-        done(len(chunk))
+        settle(done(len(chunk)))
 
 
 def _read_nonce(source: BinaryIO) -> bytes:

@@ -29,7 +29,8 @@ class FileCalls(CryptoCalls):
     """Encrypts files locally, in the age format. The cluster sees only the file key, which it wraps or unwraps.
 
     `timeout` limits all calls to the cluster together, but not reading and writing. A stream needs only `read` or
-    `write`, and may be raw or non-blocking.
+    `write`, and may be raw or non-blocking. The client for asyncio also awaits asynchronous streams and callbacks,
+    such as those of aiofiles, anyio, aiohttp and asyncio. The blocking client raises TypeError for them.
     """
 
     def seal_file(
@@ -40,7 +41,7 @@ class FileCalls(CryptoCalls):
         *,
         context: Mapping[str, str] | None = None,
         armor: bool = False,
-        done: Callable[[int], None] = files.ignore_progress,
+        done: Callable[[int], object] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
         """Encrypts a file of any size, for `open_file` or `age -d -j qkms`.
@@ -80,7 +81,7 @@ class FileCalls(CryptoCalls):
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
-        done: Callable[[int], None] = files.ignore_progress,
+        done: Callable[[int], object] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
         """Decrypts a file of `seal_file` or `age`, binary or armored, with any of its first 64 keys.
@@ -130,7 +131,7 @@ class FileCalls(CryptoCalls):
         *,
         to: str | Key | None = None,
         context: Mapping[str, str] | None = None,
-        done: Callable[[int], None] = files.ignore_progress,
+        done: Callable[[int], object] = files.ignore_progress,
         timeout: float | None = None,
     ) -> RewrappedFile:
         """Moves an encrypted file to the primary version of its key, or to another key.
