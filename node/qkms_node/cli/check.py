@@ -24,7 +24,8 @@ from qkms.fs.lock import is_locked
 from qkms.fs.pem import read_pem
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import redact
-from qkms.net.sockets import open_listeners, resolve
+from qkms.net.resolver import resolve
+from qkms.net.sockets import open_listeners
 from qkms.pki.authority import AuthorityUnusable
 from qkms.pki.development import is_development_ca
 from qkms.pki.leaf import host_names, list_names, list_uris

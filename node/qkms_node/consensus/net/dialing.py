@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 
 from qkms.addresses import split_address
-from qkms.net.sockets import SocketAddress, resolve
+from qkms.net.resolver import SocketAddress, resolve
 
 
 def _numeric(host: str, port: int) -> SocketAddress | None:
