@@ -1,6 +1,7 @@
 """Leased keys: the service encrypts and decrypts by itself, in the cluster's format, while the cluster lets it."""
 
 import asyncio
+import pickle
 import threading
 import time
 from collections.abc import Iterator
@@ -266,3 +267,8 @@ def test_a_service_that_may_only_decrypt_does_not_encrypt(
         assert cards.decrypt(sealed).plaintext == b"x"
         with pytest.raises(refused):
             cards.encrypt(b"x")
+
+
+def test_a_leased_key_says_what_to_pass_to_another_process(kms):
+    with pytest.raises(TypeError, match=r"pass the client or its profile, and call leased_key\('keys/cards'\)"):
+        pickle.dumps(kms.leased_key("cards"))
