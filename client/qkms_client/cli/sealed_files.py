@@ -17,7 +17,7 @@ from qkms_client.age.files import inspect_file
 from qkms_client.age.header import START_BYTES, has_enough_start, looks_sealed
 from qkms_client.age.replacing import TEMPORARY
 from qkms_client.cli.data import open_input
-from qkms_client.cli.output import print_lines, warn
+from qkms_client.cli.output import print_lines
 from qkms_client.cli.progress import Progress
 from qkms_client.errors import QkmsError
 from qkms_client.types import SealedFile
@@ -136,7 +136,7 @@ def _read(path: str, named: bool, search: Search) -> None:
 
 
 def _walk(top: str, places: list[Path], search: Search) -> Iterator[str]:
-    """Yields the regular files. Follows no symbolic link, and warns of one that leads out of all `places`."""
+    """Yields the regular files. Follows no symbolic link; one that leads out of all `places` is a failure."""
     for folder, folders, names in os.walk(top, onerror=lambda error: search.fail(error.filename, error)):
         folders.sort()
         for name in sorted(names) + folders:
@@ -150,6 +150,18 @@ def _walk(top: str, places: list[Path], search: Search) -> Iterator[str]:
                 continue
             if stat.S_ISREG(mode):
                 yield str(path)
-            elif stat.S_ISLNK(mode) and not any(map(Path(os.path.realpath(path)).is_relative_to, places)):
+            elif stat.S_ISLNK(mode) and _leads_elsewhere(path, places):
                 search.links.append(str(path))
-                warn(f"{path} is a symbolic link to another place; to include it, name it")
+                search.fail(str(path), OSError("a symbolic link to another place; to include it, name it too"))
+
+
+def _leads_elsewhere(link: Path, places: list[Path]) -> bool:
+    """Whether encrypted files may be behind a link, outside `places`. A missing target may be unmounted."""
+    target = Path(os.path.realpath(link))
+    if any(map(target.is_relative_to, places)):
+        return False
+    try:
+        mode = target.stat().st_mode
+        return stat.S_ISDIR(mode) or (stat.S_ISREG(mode) and is_sealed(str(link)))
+    except OSError:
+        return True

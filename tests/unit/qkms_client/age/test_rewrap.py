@@ -248,15 +248,13 @@ def test_a_concurrent_change_is_not_overwritten(kms, key, old, tmp_path):
     assert read_folder(tmp_path) == {old.name: b"newer"}
 
 
-def test_commands_count_and_rewrap_a_folder(kms, key, old, qkms, tmp_path, tmp_path_factory):
-    outside = tmp_path_factory.mktemp("outside") / "dump.age"
-    shutil.copy(old, outside)
+def test_commands_count_and_rewrap_a_folder(kms, key, old, qkms, tmp_path):
     (tmp_path / "deep").mkdir()
     shutil.copy(old, "deep/no-suffix")
     (tmp_path / "deep/current.age").write_bytes(sealed(kms, b"", key, armor=True))
     (tmp_path / "other.age").write_bytes(sealed(kms, b""))
     (tmp_path / "notes.txt").write_text("not sealed")
-    (tmp_path / "away").symlink_to(outside)
+    (tmp_path / "away").symlink_to(__file__)
     (tmp_path / "latest").symlink_to(old.name)
     os.mkfifo("pipe")
 
@@ -271,8 +269,8 @@ def test_commands_count_and_rewrap_a_folder(kms, key, old, qkms, tmp_path, tmp_p
     done = qkms(f"rewrap-file {key} . --json")
     shown = json.loads(done.stdout)
     assert [shown[name] for name in ("total", "done", "changed", "ignored", "failed")] == [3, 3, 2, 2, []]
-    assert done.stderr == "qkms: warning: away is a symbolic link to another place; to include it, name it\n"
-    assert (count(), versions(kms, outside)) == ({2: 3}, [1])
+    assert not done.stderr
+    assert count() == {2: 3}
     assert "3 of 3 files: 0 rewrapped, 3 already current" in qkms(f"rewrap-file {key} .").stderr
 
 
@@ -346,11 +344,39 @@ def test_a_file_that_is_renamed_during_the_search_is_not_passed_over(key, old, q
     assert "next.partial: FILE_ERROR" in qkms("inspect-file .", code=failure.SOME_FAILED).stderr
 
 
-def test_results_name_the_links_that_were_not_followed(key, old, qkms, tmp_path, tmp_path_factory):
-    (tmp_path / "2024").symlink_to(tmp_path_factory.mktemp("archive"))
+@pytest.mark.parametrize("target", ["", "dump.age", "unmounted"])
+def test_a_link_that_may_hide_encrypted_files_fails_the_command(
+    kms, key, old, qkms, tmp_path, tmp_path_factory, target
+):
+    archive = tmp_path_factory.mktemp("archive")
+    shutil.copy(old, archive)
+    (tmp_path / "2024").symlink_to(archive / target)
     for command in ("inspect-file", f"rewrap-file {key}"):
-        assert json.loads(qkms(f"{command} . --json").stdout)["links_not_followed"] == ["2024"]
-        assert json.loads(qkms(f"{command} . 2024 --json").stdout)["links_not_followed"] == []
+        done = qkms(f"{command} . --json", code=failure.SOME_FAILED)
+        assert json.loads(done.stdout)["links_not_followed"] == ["2024"]
+        assert "2024: FILE_ERROR: a symbolic link to another place" in done.stderr
+    assert versions(kms, old) == [2]
+    assert versions(kms, archive / "dump.age") == [1]
+    if target != "unmounted":
+        assert json.loads(qkms(f"rewrap-file {key} . 2024 --json").stdout)["links_not_followed"] == []
+
+
+@pytest.mark.parametrize("runs", [["."], ["d3 d1 d6 d2 d5 d4"], ["d5", "d1", "d6", "d3", "d2", "d4"]])
+def test_rewrapped_files_keep_their_order_and_get_new_times(kms, key, qkms, tmp_path, runs):
+    by_age = ["d4", "d2", "d6", "d1", "d3", "d5", "current", "another-key"]
+    for day, name in enumerate(by_age):
+        if name == "current":
+            kms.rotate_key(key)
+        (tmp_path / name).write_bytes(sealed(kms, b"dump", "backups" if name == "another-key" else key))
+        os.utime(name, (0, 1_700_000_000 + day * 86_400))
+    for names in runs:
+        qkms(f"rewrap-file {key} {names}")
+        times = [(tmp_path / name).stat().st_mtime_ns for name in by_age]
+        assert times == sorted(set(times))
+    assert min(times) > 1_701_000_000 * 10**9, "a sync would miss the change"
+    assert versions(kms, "d4") == [2]
+    qkms(f"rewrap-file {key} .")
+    assert [(tmp_path / name).stat().st_mtime_ns for name in by_age] == times
 
 
 def test_command_continues_after_a_bad_file_but_not_without_the_cluster(server, kms, key, old, qkms, tmp_path):
@@ -370,10 +396,12 @@ def test_command_continues_after_a_bad_file_but_not_without_the_cluster(server, 
 
 
 @pytest.mark.parametrize(("names", "warned"), [("dump.age", True), ("dump.age b", True), (".", False)])
-def test_command_warns_of_hard_links_that_it_has_not_reached(key, old, qkms, names, warned):
+def test_command_fails_for_hard_links_that_it_has_not_reached(key, old, qkms, names, warned):
     os.link(old, "b")
     os.link(old, "c")
-    assert ("hard links" in qkms(f"rewrap-file {key} {names}").stderr) == warned
+    assert (
+        "hard links" in qkms(f"rewrap-file {key} {names}", code=failure.SOME_FAILED if warned else 0).stderr
+    ) == warned
 
 
 def test_command_writes_a_copy_or_a_pipe(kms, key, old, qkms):

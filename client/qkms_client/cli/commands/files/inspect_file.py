@@ -20,7 +20,7 @@ def inspect_file(settings: Settings, sources: tuple[str, ...], listed: bool) -> 
 
     SOURCE is a file (- for stdin), or a folder to search with its subfolders. Only the headers are read, so this
     needs neither a profile nor the cluster. Archives are not searched. The exit code is 7 if a file could not be
-    read.
+    read, or if a symbolic link leads to other files.
 
     \b
     Example:
