@@ -1,5 +1,6 @@
 """Chooses the nodes for commands that visit them all."""
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from qkms_client.cli.command_client import CommandClient
@@ -9,14 +10,16 @@ from qkms_client.sync.client import Client
 from qkms_client.types import Grade, Member, NodeStatus
 
 
-def list_holders(client: CommandClient, timeout: float | None) -> list[str]:
-    """Returns the members without the witnesses. If no node names them, it warns and returns those it knows."""
+def list_holders(client: CommandClient, timeout: float | None, report: Callable[[str], None] = warn) -> list[str]:
+    """Returns the members without the witnesses. If no node names them, it reports that, and returns those it
+    knows.
+    """
     try:
         members = client.status(timeout=timeout or client.profile.attempt_timeout_s).members
     except QkmsError:
         census = client.take_census(timeout or client.profile.attempt_timeout_s)
         for omission in census.describe_omissions():
-            warn(omission)
+            report(omission)
         return [name for node, name in census.names.items() if node not in census.witnesses] or list(
             client.endpoints
         )
@@ -43,7 +46,7 @@ def list_omitted(client: Client, nodes: list[str], timeout: float | None) -> lis
 
 
 def is_out_of_reach(client: Client, node: str, response: object) -> bool:
-    """Whether a member that the profile lacks gave no response. That fails no command: it may be behind NAT."""
+    """Whether a member that the profile lacks gave no response. It may be behind NAT."""
     return node not in client.endpoints and isinstance(response, Unavailable | DeadlineExceeded)
 
 

@@ -15,6 +15,7 @@ from qkms.cli.parameters import DiskPath, Duration, Name, respell
 from qkms.durations import parse_duration
 from qkms_client.cli.effects import effects
 from qkms_client.cli.output import warn
+from qkms_client.cli.pairs import literal_option
 from qkms_client.cli.periods import Period
 from qkms_client.types.enums import Grade
 
@@ -231,13 +232,13 @@ def required_context(command: Command) -> Command:
 
 
 def context(command: Command) -> Command:
-    """Adds --context."""
+    """Adds --context and --literal."""
     return click.option(
         "--context",
         multiple=True,
         metavar="NAME=VALUE",
         help="Encryption context: not secret, and required again to decrypt or derive; may be repeated.",
-    )(command)
+    )(literal_option(command))
 
 
 def encoded(command: Command) -> Command:

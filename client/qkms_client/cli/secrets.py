@@ -14,9 +14,9 @@ import click
 
 from qkms.cli.parameters import STREAM, describe_input
 from qkms.crypto.recovery import PREFIX, is_cut_short, read_share
-from qkms.errors import SharesRejected
+from qkms.errors import InvalidInput, SharesRejected
 from qkms.fs.passphrases import (
-    describe_pitfall,
+    check_new_passphrase,
     parse_passphrase,
 )
 from qkms.fs.text import keep_ascii
@@ -82,8 +82,11 @@ def read_new_passphrase(source: str | None) -> bytes:
     content = read_secret(source, "Passphrase", confirm=True)
     if not parse_passphrase(content):
         raise click.UsageError("the passphrase is empty; write it in the first line")
-    if pitfall := describe_pitfall(content):
-        warn(pitfall)
+    try:
+        if pitfall := check_new_passphrase(content):
+            warn(pitfall)
+    except InvalidInput as error:
+        raise click.UsageError(str(error)) from None
     return content
 
 

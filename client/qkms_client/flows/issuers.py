@@ -1,38 +1,36 @@
-"""UpdateIssuer, which warns if it lets more tokens log in."""
-
-import logging
-from contextlib import suppress
+"""UpdateIssuer, which refuses claims that would let more tokens log in."""
 
 from qkms.required_claims import list_widenings
 from qkms.v1 import policy_pb2 as pb
-from qkms_client.errors import IssuerNotFound, PermissionDenied, RateLimited
+from qkms_client.errors import InvalidField, IssuerNotFound, PermissionDenied
 from qkms_client.flows.policy import ISSUERS, change, get
 from qkms_client.transport.calls.call import Rules
 from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types.issuers import Issuer
 
-log = logging.getLogger(__name__)
+_ADVICE = "add_claims and remove_claims keep the other claims, and may_widen=True accepts the change"
 
 
 def update_issuer(
-    rules: Rules, request: pb.UpdateIssuerRequest, timeout: float | None, *, warn: bool
+    rules: Rules, request: pb.UpdateIssuerRequest, timeout: float | None, *, is_checked: bool
 ) -> Flow[Issuer]:
-    """With `warn`, reads the issuer first, and logs what the update has dropped from its claims.
+    """Updates an issuer. If it `is_checked`, raises InvalidField if the new claims would drop a restriction.
 
-    The request does not depend on that read, so a repeated call is a replay.
+    The request does not depend on the claims that are read for that, so a repeated call is a replay.
     """
     start = (yield Pause(0)).time
     budget = rules.timeout if timeout is None else timeout
-    old = None
-    if warn:
-        with suppress(IssuerNotFound, PermissionDenied, RateLimited):
+    if is_checked:
+        claims = {each.name: tuple(each.patterns) for each in request.settings.claims}
+        try:
             read = pb.GetIssuerRequest(name=request.name)
             old = yield from get(rules, ISSUERS, read, pb.GetIssuerResponse, None, budget)
+            problem = "; ".join(list_widenings(old.claims, claims))
+        except IssuerNotFound:
+            problem = ""  # the update reports that, unless it is a replay
+        except PermissionDenied:
+            problem = "may lose restrictions, which cannot be read without issuers.get"
+        if problem:
+            raise InvalidField(f"nothing was sent: with these claims, {request.name} {problem}; {_ADVICE}")
         budget -= (yield Pause(0)).time - start
-    new = yield from change(rules, ISSUERS, request, pb.UpdateIssuerResponse, budget)
-    if warn and not new.replayed:
-        if old is None:
-            log.warning("all claims of %s were replaced; reading the earlier ones needs issuers.get", new.name)
-        elif widenings := "; ".join(list_widenings(old.claims, new.claims)):
-            log.warning("%s now %s; add_claims and remove_claims keep the other claims", new.name, widenings)
-    return new
+    return (yield from change(rules, ISSUERS, request, pb.UpdateIssuerResponse, budget))

@@ -1,6 +1,5 @@
 """Imports a key of Vault's transit engine with all its versions."""
 
-import logging
 from dataclasses import replace
 from uuid import uuid4
 
@@ -20,8 +19,6 @@ from qkms_client.transport.flow import Flow
 from qkms_client.types import Key, KeyImport
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name
-
-log = logging.getLogger(__name__)
 
 _MAX_BUNDLE_BYTES = MAX_REQUEST_BYTES - 2048
 _VALIDATION_S = {pb.RSA_2048: 1.0, pb.RSA_3072: 2.0, pb.RSA_4096: 5.0}
@@ -99,8 +96,10 @@ def _raise_minimums(rules: Rules, key: Key, bundle: pb.KeyBundle, timeout: float
             except EtagMismatch:
                 key = yield from get_key(rules, key, linearizable(), timeout)
         except QkmsError as error:
-            if verdict(error) is not Verdict.REFUSED:
-                raise
-            log.warning("%s was imported, but keeps lower minimum versions than the backup: %s", key.name, error)
-            break
+            if verdict(error) is Verdict.REFUSED:
+                error.message = (
+                    f"{key.name} has the backup's versions, but its minimum versions could not be raised to the "
+                    f"backup's, so retired versions are still usable: {error.message}"
+                )
+            raise
     return None

@@ -17,7 +17,7 @@ from qkms.errors import InvalidInput
 from qkms.fs import lookup
 from qkms.fs.blocking import read_descriptor
 from qkms.fs.bounded import read_file
-from qkms.fs.passphrases import MAX_SEAL_INPUT_BYTES, describe_pitfall, list_unseal_attempts
+from qkms.fs.passphrases import MAX_SEAL_INPUT_BYTES, check_new_passphrase, list_unseal_attempts
 from qkms.fs.redaction import describe_secret_file
 from qkms.tls.node_identity import NotANode
 from qkms.v1 import cluster_pb2 as pb
@@ -80,9 +80,9 @@ def _list_attempts(config: Config, content: bytes) -> list[bytes]:
         return [b""]  # the node uses its configured secret
     passphrase = config.seal.mode == "passphrase"
     stored = lookup.is_visible(config.node.data_dir / FILE_NAME)
-    if passphrase and not stored and (pitfall := describe_pitfall(content)):
-        print(f"qkms-node: warning: {pitfall}", file=sys.stderr)
     try:
+        if passphrase and not stored and (pitfall := check_new_passphrase(content)):
+            print(f"qkms-node: warning: {pitfall}", file=sys.stderr)
         return list_unseal_attempts(content, stored_passphrase=passphrase and stored)
     except InvalidInput as error:
         raise UnsealFailed(str(error)) from None

@@ -30,15 +30,23 @@ def parse_passphrase(content: bytes, *, multiline: bool = False) -> bytes:
     return normalize("NFC", "\n".join(lines) if multiline or is_pem(content) else lines[0]).encode()
 
 
-def describe_pitfall(content: bytes) -> str:
-    """A warning for whoever sets a passphrase from `content`; empty if it is one line of text."""
+def check_new_passphrase(content: bytes) -> str:
+    """Returns a warning for whoever sets a passphrase from `content`; empty if it is one line of text.
+
+    Raises InvalidInput if the passphrase would be weaker than the file, or other than the one that its owner sees.
+    """
     text = decode_if_text(content)
     if text is None or is_pem(content):
         return "the passphrase is not a line of UTF-8 or UTF-16 text, so the whole file is used; keep that file"
     first, *others = _split_lines(text)
-    if others:
-        return "the passphrase file has several lines; only the first is used"
-    return "the passphrase begins or ends with white space, which is part of it" if first != first.strip() else ""
+    if any(map(str.strip, others)):
+        raise InvalidInput(
+            "the passphrase file has several lines, but only the first would protect anything; "
+            "give a single line, as from `head -n 1`"
+        )
+    if first != first.strip():
+        raise InvalidInput("the passphrase begins or ends with white space, which you would later miss; remove it")
+    return ""
 
 
 def list_candidates(content: bytes) -> list[bytes]:

@@ -13,9 +13,9 @@ MAX_NAMED = 8
 _WITHOUT_PREFIX = re.compile(r"spiffe://[^/]+/service/\{")
 
 
-def list_problems(issuer: Terms) -> Iterator[str]:
-    """Yields the problems of an issuer's own settings."""
-    yield from platforms.list_problems(issuer)
+def list_problems(issuer: Terms, *, is_new: bool = False) -> Iterator[str]:
+    """Yields the problems of an issuer's own settings. An issuer that `is_new` has not been created yet."""
+    yield from platforms.list_problems(issuer, is_new=is_new)
     if _WITHOUT_PREFIX.match(issuer.principal):
         own = issuer.principal.replace("/service/", f"/service/{issuer.issuer_id}/", 1)
         yield Text(

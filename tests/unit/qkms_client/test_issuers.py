@@ -160,12 +160,15 @@ async def test_concurrent_edits_are_all_kept(server, name):
         await client.delete_issuer(name)
 
 
-async def test_the_sdk_logs_the_claims_that_an_update_drops(operator, name, caplog):
+async def test_the_sdk_refuses_claims_that_drop_a_restriction(operator, name):
     await operator("create_issuer", name, **SETTINGS)
-    await operator("update_issuer", name, claims={"repository": "acme/shop", "ref": "main", "environment": "prod"})
-    assert name not in caplog.text
-    await operator("update_issuer", name, claims={"environment": "prod"})
-    assert "no longer requires repository=acme/shop" in caplog.text
+    narrow = {"repository": "acme/shop", "ref": "main", "environment": "prod"}
+    await operator("update_issuer", name, claims=narrow)
+    with pytest.raises(e.InvalidField, match=r"no longer requires repository=acme/shop.*may_widen"):
+        await operator("update_issuer", name, claims={"environment": "prod"})
+    assert (await operator("get_issuer", name)).claims.keys() == narrow.keys()
+    widened = await operator("update_issuer", name, claims={"environment": "prod"}, may_widen=True)
+    assert list(widened.claims) == ["environment"]
     await operator("delete_issuer", name)
 
 
@@ -180,7 +183,7 @@ def test_the_command_line_manages_issuers(server, tmp_path, name):
     qkms = Line(server, tmp_path)
     keys = tmp_path / "sa.pub"
     keys.write_text(to_pem(KEYS["RS256"]), encoding="utf-16")
-    common = "--url", "joe", "--audience", "qkms", "--principal", "spiffe://qkms.dev/service/{sub}"
+    common = "--url", "joe", "--audience", "qkms", "--principal", "spiffe://qkms.dev/service/{sub}", "--yes"
     made = qkms("issuer", "create", name, *common, "--claim", "sub=a", "--claim", "sub=b=c", "--jwks", str(keys))
     assert "claim sub: a or b=c\n" in made.output
     assert "keys: RSA without kid\n" in made.output
@@ -194,11 +197,26 @@ def test_the_command_line_manages_issuers(server, tmp_path, name):
 
 
 @pytest.mark.parametrize(("option", "effect"), [("--ca", "system's CAs"), ("--jwks", "discover at --url")])
-def test_an_empty_option_that_trusts_more_gets_a_warning(server, tmp_path, name, option, effect):
+def test_an_empty_option_that_trusts_more_is_refused(server, tmp_path, name, option, effect):
     qkms = Line(server, tmp_path)
     common = "--url", "https://127.0.0.1:1", "--audience", "qkms", "--claim", "sub=a"
     made = qkms("issuer", "create", name, *common, "--principal", f"{SERVICES}{name}/{{sub}}", option, "")
+    assert made.exit_code == 2
     assert effect in made.stderr
+    assert name not in qkms("issuer", "list").stdout
+
+
+def test_a_script_creates_no_issuer_that_admits_strangers(server, tmp_path, name):
+    qkms = Line(server, tmp_path)
+    keys = tmp_path / "keys.json"
+    keys.write_text(SETTINGS["jwks"])
+    line = ["issuer", "create", name, "--url", "https://token.actions.githubusercontent.com", "--jwks", str(keys)]
+    line += ["--audience", "qkms", "--claim", "event_name=push", "--principal", f"{SERVICES}{name}/{{repository}}"]
+    refused = qkms(*line)
+    assert refused.exit_code == 2
+    assert "strangers may log in; give --claim repository_owner_id=YOUR_ID" in refused.stderr
+    assert name not in qkms("issuer", "list").stdout
+    assert qkms(*line, "--claim", "repository_owner_id=7").exit_code == 0
     assert qkms("issuer", "delete", name).exit_code == 0
 
 
@@ -224,7 +242,10 @@ def test_the_command_line_warns_of_shared_names_and_of_a_cluster_that_cannot_sig
 
     def create(suffix, url, template):
         common = "--audience", "qkms", "--claim", "sub=*", "--jwks", str(keys), "--url", url
-        made = qkms("issuer", "create", name + suffix, *common, "--principal", f"{SERVICES}{template}")
+        line = "issuer", "create", name + suffix, *common, "--principal", f"{SERVICES}{template}"
+        if suffix in "bc":
+            assert qkms(*line).exit_code == 2
+        made = qkms(*line, *(["--yes"] if suffix in "bc" else []))
         assert made.exit_code == 0
         return made.stderr
 
@@ -239,7 +260,7 @@ def test_the_command_line_warns_of_shared_names_and_of_a_cluster_that_cannot_sig
     assert f"same principals as {name}b" in qkms("issuer", "get", name + "a").stderr
     assert f"{name}a, {name}b" in create("c", "two", f"{name}/prod/{{sub}}")
     assert f"{name}a" not in create("d", "two", f"{name}-2/{{sub}}")
-    widened = qkms("issuer", "update", name + "d", "--principal", SERVICES + "{sub}").stderr
+    widened = qkms("issuer", "update", name + "d", "--principal", SERVICES + "{sub}", "--yes").stderr
     assert ("with certificates" in widened, f"{name}a" in widened) == (True, True)
     assert not qkms("issuer", "update", name + "d", "--ttl", "1m").stderr
     for suffix in "abcd":

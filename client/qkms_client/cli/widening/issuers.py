@@ -1,10 +1,11 @@
 """Finds the ways in which an update of an issuer lets more tokens log in, or gives them more."""
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from qkms.access_patterns import covers
 from qkms.durations import describe_duration
 from qkms.required_claims import EditRefused, edit_claims, list_widenings
 from qkms_client.codec.issuers import list_edits
@@ -21,6 +22,7 @@ def compare_issuer(old: Issuer, given: Mapping[str, Any]) -> Iterator[str]:
     with suppress(EditRefused):  # the node reports that, unless the request is a replay
         edits = list_edits(given["add_claims"], given["remove_claims"])
         yield from list_widenings(old.claims, given["claims"] or edit_claims(old.claims, edits))
+        yield from _list_idle_additions(edit_claims(old.claims, edits), given["add_claims"] or {})
     for name, effect in (
         ("url", "accepts the tokens of"),
         ("audience", "accepts the audience"),
@@ -32,6 +34,14 @@ def compare_issuer(old: Issuer, given: Mapping[str, Any]) -> Iterator[str]:
         now, was = (describe_duration(ttl.total_seconds()) for ttl in (given["ttl"], old.ttl))
         yield f"gives logins that last {now}, in place of {was}"
     yield from _compare_keys(old, given["jwks"], given["jwks_url"], given["ca"])
+
+
+def _list_idle_additions(claims: Mapping[str, Sequence[str]], added: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """Finds added patterns that restrict nothing, because their claim keeps a wider one."""
+    for name, patterns in added.items():
+        earlier = [each for each in claims[name] if each not in patterns]
+        if any(covers(earlier, each) for each in patterns):
+            yield f"still accepts {name}={' or '.join(earlier)}; to replace that, also give --remove-claim {name}"
 
 
 def _compare_keys(old: Issuer, jwks: str | None, url: str | None, ca: str | None) -> Iterator[str]:

@@ -58,11 +58,11 @@ CASES = [
     ("links alarms", "pinned", 0, "those of other members are unknown"),
     ("links alarms", "unnamed", 0, "those of other members are unknown"),
     ("seal --all", "none", 0, "node-3"),
-    ("seal --all", "down", 0, "node-3 MAY STILL SERVE KEYS"),
-    ("seal --all", "pinned", 0, "node-3 is left out"),
-    ("seal --all", "unnamed", 0, "members may be left out"),
-    ("cluster remove node-3 --no-wait", "unnamed", 0, "unknown whether the removal loses a root"),
-    ("keys update k --deletion-protection --yes", "unnamed", 0, "unknown whether a version of keys/k will"),
+    ("seal --all", "down", 4, "node-3 MAY STILL SERVE KEYS"),
+    ("seal --all", "pinned", 4, "node-3 is left out"),
+    ("seal --all", "unnamed", 4, "members may be left out"),
+    ("cluster remove node-3 --no-wait", "unnamed", 2, "unknown whether the removal loses a root"),
+    ("cluster remove node-3 --no-wait --yes", "unnamed", 0, "unknown whether the removal loses a root"),
 ]
 
 

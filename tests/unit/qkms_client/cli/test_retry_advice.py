@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 Run = Callable[..., Result]
 
-ISSUER = "K --url https://localhost:1 --audience a --claim sub=b --principal spiffe://qkms.dev/service/b"
+ISSUER = "K --url https://localhost:1 --audience a --claim sub=b --principal spiffe://qkms.dev/service/b --yes"
 # Commands to run first, and the arguments. K stands for a new name.
 CASES = {
     "keys create": ("", "K"),
@@ -43,12 +43,12 @@ CASES = {
     "keys delete": ("keys create K --no-version", "K"),
     "keys import-parameters": ("keys create K --no-version", "K --public-out K.pub"),
     "policy create": ("", "K --allow keys.get"),
-    "policy update": ("policy create K --allow keys.get", "K --allow keys.list"),
+    "policy update": ("policy create K --allow keys.get", "K --allow keys.list --yes"),
     "policy delete": ("policy create K --allow keys.get", "K"),
     "role create": ("policy create K --allow keys.get", "K --policy K --principal p"),
     "role update": (
         "policy create K --allow keys.get; role create K --policy K --principal p",
-        "K --policy K --principal q",
+        "K --policy K --principal q --yes",
     ),
     "role delete": ("policy create K --allow keys.get; role create K --policy K --principal p", "K"),
     "tenant create": ("", "K --max-keys 3"),

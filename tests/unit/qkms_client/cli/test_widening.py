@@ -1,4 +1,4 @@
-"""No update widens access without saying so: it warns in a script, and asks on a terminal."""
+"""No update widens access without saying so: it asks on a terminal, and refuses a script without --yes."""
 
 import json
 import shlex
@@ -108,15 +108,18 @@ def read_etag(qkms, update):
 
 
 @pytest.mark.parametrize(("before", "update", "warning"), WIDENING, ids=[each[1] for each in WIDENING])
-def test_a_widening_update_asks_on_a_terminal_and_warns_in_a_script(qkms, name, before, update, warning):
+def test_a_widening_update_asks_on_a_terminal_and_refuses_a_script(qkms, name, before, update, warning):
     qkms(before)
     etag = read_etag(qkms, update)
     warning = warning.replace("N", name)
     declined = qkms(update, answer="n\n", code=2)
     assert warning in declined.stderr
+    refused = qkms(update, code=2)
+    assert warning in refused.stderr
+    assert "give --yes" in refused.stderr
     assert read_etag(qkms, update) == etag
     repeatable = f"{update} --json --request-id {uuid4()}"
-    first, second = qkms(repeatable), qkms(repeatable, answer="")
+    first, second = qkms(f"{repeatable} --yes"), qkms(repeatable, answer="")
     assert first.stderr.count(warning) == 1
     assert json.loads(first.stdout) | {"replayed": True} == {"replayed": True} | json.loads(second.stdout)
     assert "with this change" not in second.stderr
@@ -151,22 +154,35 @@ def test_a_change_during_the_question_is_asked_about_too(qkms, server, name, mon
 
 
 def test_a_replay_keeps_a_later_change_and_says_so(qkms):
-    update = f"issuer update N --claim a=b --request-id {uuid4()}"
+    update = f"issuer update N --claim a=b --yes --request-id {uuid4()}"
     qkms(f"{STATIC}; {update}; issuer update N --add-claim c=d")
     assert "nothing changed now" in qkms(update).stderr
     assert json.loads(qkms("issuer get N --json").stdout)["claims"] == {"a": ["b"], "c": ["d"]}
 
 
-def test_a_caller_who_cannot_read_is_warned_and_still_updates(qkms):
+def test_a_caller_who_cannot_read_needs_yes(qkms):
     qkms(f"{STATIC}; policy create N --allow issuers.update")
     qkms("role create N --policy N --principal spiffe://qkms.dev/service/report")
-    assert "cannot be shown" in qkms("issuer update N --claim a=b", caller="report").stderr
-    qkms("issuer update N --add-claim c=d", caller="report")
+    assert "cannot be shown" in qkms("issuer update N --claim a=b", caller="report", code=2).stderr
+    qkms("issuer update N --claim a=b --yes; issuer update N --add-claim c=d --yes", caller="report")
     assert json.loads(qkms("issuer get N --json").stdout)["claims"] == {"a": ["b"], "c": ["d"]}
 
 
-def test_a_pattern_that_restricts_nothing_gets_a_warning(qkms):
-    assert "still accepts ref=v*" in qkms(f"{STATIC}; issuer update N --add-claim ref=v1").stderr
+def test_a_deny_for_a_mistyped_principal_needs_yes(qkms):
+    qkms(f"{STRICT}; policy create N-2 {ALLOW}")
+    for principal in ("service/report", "a,b"):
+        assert "denies may miss" in qkms(f"role create N --policy N --principal {principal}", code=2).stderr
+    qkms("role create N --policy N --principal 'Doe, J.' --yes; role create N-2 --policy N-2 --principal a,b")
+
+
+def test_keys_that_could_belong_to_the_allow_or_the_deny_are_refused(qkms):
+    refused = qkms("policy create N --allow 'crypto.*' --key a --deny crypto.decrypt --key b", code=2)
+    assert "--file" in refused.stderr
+
+
+def test_a_pattern_that_restricts_nothing_needs_yes(qkms):
+    qkms(STATIC)
+    assert "still accepts ref=v*" in qkms("issuer update N --add-claim ref=v1", code=2).stderr
     assert "not both" in qkms("issuer update N --claim a=b --add-claim c=d", code=2).stderr
 
 
@@ -174,7 +190,7 @@ def test_a_pattern_that_restricts_nothing_gets_a_warning(qkms):
 def test_malformed_keys_are_left_to_the_node(qkms, tmp_path, text):
     qkms(STATIC)
     (tmp_path / "new.json").write_text(text)
-    assert "INVALID_FIELD: --jwks" in qkms("issuer update N --jwks new.json", code=3).stderr
+    assert "INVALID_FIELD: --jwks" in qkms("issuer update N --jwks new.json --yes", code=3).stderr
 
 
 def test_a_weaker_grade_or_qber_limit_is_reported(server, name):

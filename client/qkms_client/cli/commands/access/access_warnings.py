@@ -24,12 +24,17 @@ def warn_about_policy(policy: Policy) -> None:
 def warn_about_principals(where: str, patterns: Iterable[str]) -> None:
     """Names each pattern that can match nothing, or that looks like a list or a part of a SPIFFE id."""
     for pattern in patterns:
-        if problem := check_principal(pattern):
+        if problem := check_principal(pattern) or doubt_principal(pattern):
             warn(f"{where}: {problem}")
-        elif "," in pattern:
-            warn(f"{where}: {pattern!r} is one principal; give several separately")
-        elif "/" in pattern and ":" not in pattern and not pattern.startswith("*"):
-            warn(f"{where}: {pattern!r} matches only a common name; a SPIFFE id begins with spiffe://DOMAIN/")
+
+
+def doubt_principal(pattern: str) -> str:
+    """Returns why a valid pattern probably misses the principal that it is meant for; otherwise nothing."""
+    if "," in pattern:
+        return f"{pattern!r} is one principal; give several separately"
+    if "/" in pattern and ":" not in pattern and not pattern.startswith("*"):
+        return f"{pattern!r} matches only a common name; a SPIFFE id begins with spiffe://DOMAIN/"
+    return ""
 
 
 def warn_about_context_keys(where: str, names: Iterable[str]) -> None:

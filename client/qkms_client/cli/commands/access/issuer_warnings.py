@@ -1,18 +1,35 @@
 """Warns about issuers that admit or name more than was probably meant, and about logins that cannot work."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from qkms.access_patterns import WORKLOAD_ACTIONS, covers
+from qkms.access_patterns import WORKLOAD_ACTIONS
 from qkms.issuers import platforms
 from qkms.issuers.overlap import may_overlap
 from qkms.issuers.problems import join_names, list_overlaps, list_problems
 from qkms.issuers.terms import Terms
+from qkms_client.cli.confirmation import confirm
 from qkms_client.cli.output import warn
+from qkms_client.cli.widening.review import UNREADABLE
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types.cluster import NodeStatus
 from qkms_client.types.issuers import Issuer
+
+
+def confirm_new_issuer(client: Client, terms: Terms) -> None:
+    """Asks before an issuer is created for which `warn_about_issuer` would warn. Raises click.UsageError."""
+    problems = list(list_problems(terms, is_new=True))
+    try:
+        others = [_read_terms(each) for each in client.list_issuers() if each.name != terms.name]
+    except UNREADABLE as error:
+        problems.append(f"it is unknown whether {terms.name} can name the services of another issuer: {error}")
+    else:
+        problems += list_overlaps(terms, others)
+    for problem in problems:
+        warn(problem)
+    if problems:
+        confirm("This issuer may admit more than you mean", "correct it, or give --yes")
 
 
 def warn_about_issuer(client: Client, issuer: Issuer) -> None:
@@ -37,15 +54,6 @@ def warn_about_platform(issuer: Issuer) -> None:
     """Warns if the claims do not fit the issuer's CI platform."""
     for problem in platforms.list_problems(_read_terms(issuer)):
         warn(problem)
-
-
-def warn_about_additions(issuer: Issuer, added: Mapping[str, Sequence[str]]) -> None:
-    """Warns of an added pattern that restricts nothing, because the claim already had a wider one."""
-    for name, patterns in added.items():
-        earlier = [each for each in issuer.claims[name] if each not in patterns]
-        if any(covers(earlier, each) for each in patterns):
-            accepted = f"{name}={' or '.join(earlier)}"
-            warn(f"{issuer.name} still accepts {accepted}; to replace that, also give --remove-claim {name}")
 
 
 def warn_about_administration(client: Client, principal: str, action: str) -> None:

@@ -74,7 +74,7 @@ def update_policy(
 ) -> None:
     """Replace the rules and the description of a policy.
 
-    A change that may widen access is shown first, and asked about on a terminal.
+    A change that may widen access is shown first, and needs a confirmation or --yes.
     """
     rules = rules_of(**given)
     name = f"policies/{policy_id.removeprefix('policies/')}"

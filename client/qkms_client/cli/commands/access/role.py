@@ -1,14 +1,17 @@
 """`qkms role`: manages the roles that assign policies to principals."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import click
 
+from qkms.access_patterns import check_principal
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
-from qkms_client.cli.commands.access.access_warnings import warn_about_principals
+from qkms_client.cli.commands.access.access_warnings import doubt_principal, warn_about_principals
+from qkms_client.cli.confirmation import confirm
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import deleted, print_json, print_table
 from qkms_client.cli.widening.policies import compare_role
@@ -47,11 +50,14 @@ def role() -> None:
 @principals_option
 @policies_option
 @click.option("--description", default="", help="Free text to store with the record.")
+@click.option("--yes", is_flag=True, help="Accept a deny for a principal that looks mistyped.")
 @options.request_id
 @options.common
-def create_role(settings: Settings, role_id: str, request_id: UUID | None, **given: Any) -> None:
+def create_role(settings: Settings, role_id: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
     """Create a role, which assigns policies to the matching principals."""
     with settings.client() as client:
+        if not yes:
+            _confirm_principals(client, given["principals"], given["policies"])
         made = client.create_role(role_id, request_id=request_id, **given)
     _show_roles(settings, [made], single=True)
 
@@ -68,11 +74,13 @@ def create_role(settings: Settings, role_id: str, request_id: UUID | None, **giv
 def update_role(settings: Settings, role_id: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
     """Replace the principals and policies of a role.
 
-    A change that may widen access is shown first, and asked about on a terminal.
+    A change that may widen access is shown first, and needs a confirmation or --yes.
     """
     hint = "the update replaces all principals and policies; repeat those to keep"
     with settings.client() as client:
         _review_role(client, role_id, given["principals"], given["policies"], hint, yes=yes)
+        if not yes:
+            _confirm_principals(client, given["principals"], given["policies"])
         made = client.update_role(role_id, request_id=request_id, **given)
     _show_roles(settings, [made], single=True)
     report_replay(made.name, made.replayed)
@@ -87,7 +95,7 @@ def update_role(settings: Settings, role_id: str, yes: bool, request_id: UUID | 
 def delete_role(settings: Settings, role_id: str, yes: bool, etag: str | None, request_id: UUID | None) -> None:
     """Delete a role; its policies remain.
 
-    The denies that end with it are shown first, and asked about on a terminal.
+    The denies that end with it are shown first, and need a confirmation or --yes.
     """
     with settings.client() as client:
         _review_role(client, role_id, (), (), "", yes=yes)
@@ -112,20 +120,29 @@ def list_roles(settings: Settings) -> None:
         _show_roles(settings, list(client.list_roles()))
 
 
+def _confirm_principals(client: "Client", principals: Sequence[str], policies: Sequence[str]) -> None:
+    """Asks if a deny may miss a mistyped principal. An allow that misses it does no harm."""
+    doubts = [doubt for each in principals if not check_principal(each) and (doubt := doubt_principal(each))]
+    found = (_read_rules(client, each) for each in policies)
+    if doubts and any(rules is None or not all(rule.allow for rule in rules) for rules in found):
+        confirm(f"The role's denies may miss their principal: {'; '.join(doubts)}", "correct it, or give --yes")
+
+
+def _read_rules(client: "Client", policy: str) -> Sequence[Rule] | None:
+    try:
+        return client.get_policy(policy).rules
+    except UNREADABLE:
+        return None
+
+
 def _review_role(
     client: "Client", role_id: str, principals: Sequence[str], policies: Sequence[str], hint: str, *, yes: bool
 ) -> None:
-    def read_rules(policy: str) -> Sequence[Rule] | None:
-        try:
-            return client.get_policy(policy).rules
-        except UNREADABLE:
-            return None
-
     name = f"roles/{role_id.removeprefix('roles/')}"
     review(
         name,
         lambda: client.get_role(name),
-        lambda old: compare_role(old, principals, policies, read_rules),
+        lambda old: compare_role(old, principals, policies, partial(_read_rules, client)),
         hint,
         yes=yes,
     )

@@ -95,7 +95,7 @@ def update_tenant(settings: Settings, tenant_id: str, yes: bool, request_id: UUI
     """Replace the quotas of a tenant.
 
     Keys, versions and sessions above the new quotas remain. A quota that is left out or raised is shown first,
-    and asked about on a terminal.
+    and needs a confirmation or --yes.
     """
     name = f"tenants/{tenant_id.removeprefix('tenants/')}"
     hint = "the update replaces all quotas and principals; repeat those to keep"

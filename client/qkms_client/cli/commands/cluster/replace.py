@@ -103,10 +103,7 @@ def replace(
         raise click.UsageError("--host has no effect beside both addresses; remove it")
     has_host_option = click.get_current_context().get_parameter_source("host") is ParameterSource.COMMANDLINE
     if has_host_option and old == new and not (place["host"] or place["raft_address"] or place["rpc_address"]):
-        warn(
-            f"--host is empty, perhaps because a variable is not set, so {new} keeps the addresses that "
-            "`qkms cluster members` shows"
-        )
+        raise click.UsageError(f"--host is empty; give it a value, or omit it so that {new} keeps its addresses")
     if ca is not None:
         _check_ca(ca, ca_passphrase_file)
     effects().retry_advice = "go on as said above"

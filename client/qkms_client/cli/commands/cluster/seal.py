@@ -1,6 +1,6 @@
 """`qkms seal` and `qkms unseal`, for one node or all nodes."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 import click
@@ -11,17 +11,15 @@ from qkms.fs.passphrases import (
 )
 from qkms_client.cli import options, secrets
 from qkms_client.cli.command_client import CommandClient
-from qkms_client.cli.failure import exit_code
+from qkms_client.cli.failure import UNAVAILABLE, exit_code
 from qkms_client.cli.holders import (
     drop_unreachable,
-    is_out_of_reach,
     list_holders,
     list_omitted,
-    warn_out_of_reach,
 )
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain, print_json, print_table, warn
-from qkms_client.errors import OutcomeUnknown, QkmsError, SealUnusable, UnsealRejected
+from qkms_client.errors import OutcomeUnknown, QkmsError, Retryable, SealUnusable, Unavailable, UnsealRejected
 from qkms_client.sync.client import Client
 from qkms_client.types import SealStatus
 
@@ -47,12 +45,12 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
     The node stays sealed across restarts until you unseal it. It keeps replicating, and refuses calls that
     need a key with SEALED. Sealing needs no quorum.
 
-    With --all, a member that your profile lacks and that does not respond causes only a warning. A profile
-    with pin_endpoints limits the command to its own nodes, with a warning for each other member.
+    With --all, the exit code is 4 if a member does not respond, or if a profile with pin_endpoints lacks it.
     """
+    omissions: list[str] = []
     with settings.client() as client:
         responses: dict[str, Response] = {}
-        nodes = _nodes(settings, client, node, everywhere)
+        nodes = _nodes(settings, client, node, everywhere, omissions.append)
         for each in nodes:
             try:
                 responses[each] = client.seal(each, even_if_last=even_if_last, timeout=_limit(settings, client))
@@ -60,13 +58,16 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
                 responses[each] = error
         if everywhere and client.profile.pin_endpoints:  # otherwise, only members without a root are omitted
             for member in list_omitted(client, nodes, settings.timeout):
-                warn(f"{member.id} MAY STILL SERVE KEYS: {_PINNED}")
-    missed = [
-        each for each, response in responses.items() if everywhere and is_out_of_reach(client, each, response)
-    ]
-    for each in missed if len(missed) < len(responses) else ():
-        warn_out_of_reach(each, "MAY STILL SERVE KEYS", responses.pop(each))
+                responses[member.id] = Unavailable(_PINNED)
+    for each, response in responses.items():
+        if everywhere and isinstance(response, Retryable | OutcomeUnknown):
+            advice = "" if each in client.endpoints else "; if it runs, put its address into your profile"
+            warn(f"{each} MAY STILL SERVE KEYS{advice}")
+    for omission in omissions:
+        warn(omission)
     _show(settings, responses)
+    if omissions:
+        raise click.exceptions.Exit(UNAVAILABLE)
 
 
 @click.command(cls=secrets.SecretCommand)
@@ -106,10 +107,16 @@ def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: 
     _show(settings, responses)
 
 
-def _nodes(settings: Settings, client: CommandClient, node: str | None, everywhere: bool) -> list[str]:
+def _nodes(
+    settings: Settings,
+    client: CommandClient,
+    node: str | None,
+    everywhere: bool,
+    report: Callable[[str], None] = warn,
+) -> list[str]:
     if (node is None) != everywhere:
         raise click.UsageError("give either --node NODE or --all")
-    return [node] if node is not None else list_holders(client, settings.timeout)
+    return [node] if node is not None else list_holders(client, settings.timeout, report)
 
 
 def _warn_not_unsealed(client: Client, nodes: list[str], timeout: float | None) -> None:

@@ -46,7 +46,7 @@ def _read_ticket(given: str | None) -> str | None:
 def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
     """Change the given settings of a key.
 
-    A value that relaxes a restriction is shown first, and asked about on a terminal.
+    A value that relaxes a restriction is shown first, and needs a confirmation or --yes.
 
     \b
     Example:

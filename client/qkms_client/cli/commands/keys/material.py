@@ -5,6 +5,7 @@ form can be sent again and is not secret: only the cluster can unwrap it.
 """
 
 import shlex
+import sys
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -12,8 +13,10 @@ from uuid import uuid4
 
 import click
 
+from qkms.cli.parameters import STREAM
 from qkms.crypto.wrapping import Method, wrap
 from qkms.errors import InvalidInput
+from qkms_client.cli.data import refuse_terminal_input
 from qkms_client.cli.failure import UNKNOWN, explanation
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import warn
@@ -34,10 +37,13 @@ def read_material(source: str, format: Format | None, passphrase_file: str | Non
         encrypted = True
         return read_secret(passphrase_file, "Passphrase of the private key")
 
+    content = read_secret_file(source, "key material")
     try:
-        material = decode_material(read_secret_file(source, "key material"), format, ask_passphrase)
+        material = decode_material(content, format, ask_passphrase)
     except InvalidInput as error:
         raise click.UsageError(str(error)) from None
+    if material.data == content and source == STREAM and sys.stdin.isatty():
+        raise refuse_terminal_input()
     if passphrase_file is not None and not encrypted:
         warn("--passphrase-file is not used: the input is not an encrypted private key")
     return material
@@ -54,8 +60,6 @@ def check_material(client: Client, key: str, material: Material) -> None:
             warn(
                 f"the input holds {material.kind}; without permission to read {key}, its algorithm is not checked"
             )
-    if material.warning:
-        warn(material.warning)
 
 
 def import_material(settings: Settings, client: Client, key: str, material: bytes, method: Method) -> KeyVersion:

@@ -10,8 +10,8 @@ import click
 
 from qkms.cli.parameters import Duration
 from qkms_client.cli import options
-from qkms_client.cli.data import pairs
 from qkms_client.cli.options import GRADES
+from qkms_client.cli.pairs import literal_option, pairs
 from qkms_client.cli.widening.limits import KEY_RESTRICTIONS, compare_key
 from qkms_client.cli.widening.review import review
 from qkms_client.types import Key
@@ -83,7 +83,8 @@ def _flag(name: str, help_: str) -> Setting:
 
 
 def _label(help_: str) -> Option:
-    return click.option("--label", "labels", multiple=True, metavar="NAME=VALUE", help=help_)
+    option = click.option("--label", "labels", multiple=True, metavar="NAME=VALUE", help=help_)
+    return lambda command: option(literal_option(command))
 
 
 def _staleness(help_: str) -> Option:

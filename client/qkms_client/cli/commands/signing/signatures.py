@@ -13,7 +13,7 @@ from qkms_client.cli.commands.signing.messages import Message, read_pieces, shor
 from qkms_client.cli.data import read_data, text, write_result
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, warn
+from qkms_client.cli.output import print_json
 from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
 from qkms_client.flows.signing import HASHES, MAX_SALT_BYTES, PADDINGS
@@ -111,7 +111,7 @@ def sign(
         pieces = click.get_current_context().with_resource(read_pieces(source))
         start = Message(next(pieces), digested, signature_context.encode(), version)
         if digested and re.fullmatch(rb"[0-9A-Fa-f]{32,128}(\s.*)?", start.data, re.DOTALL):
-            warn(
+            raise click.UsageError(
                 "the digest looks like hexadecimal text, but --digested takes raw bytes; "
                 "pass the file itself without --digested, or use `openssl dgst -binary`"
             )

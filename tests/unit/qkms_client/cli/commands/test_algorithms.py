@@ -217,11 +217,11 @@ def test_an_unsupported_operation_lists_the_supported_ones(qkms: Line) -> None:
     assert "ML_KEM_768" in qkms("keys", "list").stdout
 
 
-def test_a_digest_in_hexadecimal_gets_a_warning(qkms):
+def test_a_digest_in_hexadecimal_is_refused(qkms):
     key = qkms.key("ecdsa_p521_sha512")
-    for digest, warns in ((hashlib.sha256().hexdigest().encode(), True), (hashlib.sha512().digest(), False)):
+    for digest, is_text in ((hashlib.sha256().hexdigest().encode(), True), (hashlib.sha512().digest(), False)):
         signed = qkms("sign", key, "--digested", data=digest)
-        assert (signed.exit_code, "hexadecimal" in signed.stderr) == (failure.DONE, warns)
+        assert (signed.exit_code, "hexadecimal" in signed.stderr) == (failure.USAGE if is_text else 0, is_text)
 
 
 def test_a_rotation_while_a_large_file_is_hashed_gives_no_invalid_signature(qkms, monkeypatch):

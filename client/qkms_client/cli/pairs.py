@@ -1,0 +1,46 @@
+"""Parses the `name=value` options of contexts and labels."""
+
+import re
+
+import click
+
+from qkms_client.cli.output import warn
+
+_LITERAL = f"{__name__}.literal"
+_ANOTHER_PAIR = re.compile(r"[,;&\s][\w./:-]+=")
+
+literal_option = click.option(
+    "--literal",
+    is_flag=True,
+    expose_value=False,
+    callback=lambda ctx, _, value: ctx.meta.update({_LITERAL: value}),
+    help="Take each NAME=VALUE as one pair, even if it looks like several, or has white space at an end.",
+)
+
+
+def pairs(values: tuple[str, ...], option: str, *, is_existing: bool = False) -> dict[str, str]:
+    """Returns the mapping. Raises click.UsageError, also for an ambiguous pair without --literal.
+
+    `is_existing`: the pairs must equal those of a ciphertext, so a mistake fails, and gets only a warning.
+    """
+    mapping: dict[str, str] = {}
+    for value in values:
+        name, equals, content = value.partition("=")
+        if not equals or not name:
+            raise click.UsageError(f"{option} {value!r} must be name=value")
+        if name in mapping:
+            raise click.UsageError(f"{option} {name} is given twice")
+        if (doubt := _describe_doubt(option, name, content)) and not click.get_current_context().meta[_LITERAL]:
+            if not is_existing:
+                raise click.UsageError(f"{doubt}. If you mean that value, add --literal")
+            warn(doubt)
+        mapping[name] = content
+    return mapping
+
+
+def _describe_doubt(option: str, name: str, content: str) -> str:
+    if _ANOTHER_PAIR.search(content):
+        return f"{option} sets only {name!r}, to {content!r}; for several pairs, repeat {option}"
+    if name != name.strip() or content != content.strip():
+        return f"{option} sets {name!r} to {content!r}, including the white space"
+    return ""
