@@ -8,6 +8,7 @@ import secrets
 import shutil
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack
@@ -22,6 +23,7 @@ from qkms_client.agent import installer
 from qkms_client.agent.events import Reporter
 from qkms_client.agent.rotation import AgreedKey, Turn
 from qkms_client.agent.wireguard import WireGuardTarget
+from qkms_client.profile import load_profile
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
 from real_clusters import agents
@@ -226,6 +228,37 @@ def test_no_traffic_passes_after_a_reboot_until_the_agents_have_a_key(
         wait_for("both agents to report a key", lambda: told(logs, "installed"), WAITS_S)
         wait_for("an answer under that key", lambda: pinged(other, one), WAITS_S)
     assert "unprotected" not in logs[0].read_text() + logs[1].read_text()
+
+
+@pytest.mark.parametrize("has_login", [False, True])
+def test_a_peer_without_a_key_is_closed_while_the_cluster_is_away(
+    healthy: World, tunnel: Sequence[End], tmp_path: Path, has_login: bool
+) -> None:
+    """The agent runs in the namespace, from which it cannot reach the cluster."""
+    one, other = tunnel
+    profile = healthy.cluster.layout.service_profile("ledger")
+    if has_login:
+        ca = load_profile(profile).ca
+        (tmp_path / "token").write_text("a.b.c")
+        profile = tmp_path / "profile.toml"
+        profile.write_text(f'ca = "{ca}"\n[login]\naddresses = ["127.0.0.1:9203"]\ntoken_file = "token"\n')
+    reboot(tunnel, with_keys=False)
+    command = (sys.executable, "-m", "qkms_client.agent", "wireguard", one.interface, other.public_key)
+    options = ("--profile", str(profile), "--tunnel", "a-b", "--peer-agent", "spiffe://qkms.dev/service/payments")
+
+    def closed() -> None:
+        if one.shared_key() == "(none)":
+            raise NotYet("the peer has no key")
+
+    with subprocess.Popen(one.host.inside(*command, *options), stdout=subprocess.PIPE, text=True) as process:
+        try:
+            wait_for("the agent to set a key", closed, WAITS_S)
+            assert not other.host.reaches(one.inside, 1)
+            output = next(line for line in process.stdout or () if line.startswith("unprotected"))
+        finally:
+            process.kill()
+    assert "sets a random key" in output
+    assert one.shared_key() not in output
 
 
 def test_a_key_is_not_reported_as_installed_while_a_session_without_one_goes_on(
