@@ -10,7 +10,7 @@ from ledgers.key_model import OUTAGE_MS, STALENESS_MS, Key
 from ledgers.ledger_world import NODES, LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.usage import Use, version_for
-from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_13, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_5, RELEASE_0_13, cluster_version
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
@@ -145,6 +145,7 @@ class KeysInAnyOrder(RuleBasedStateMachine):
         assert self.world.do(c.RejectVersion(key_id, number, "node-2", "no"), 0).code == code
 
     @rule(key_id=names, number=numbers, members=st.sampled_from((NODES, NODES[:2], NODES[:1])))
+    @precondition(lambda self: not self.has_version(RELEASE_0_5))  # The model does not ask new voters.
     def settle(self, key_id: str, number: int, members: tuple[str, ...]) -> None:
         self.at(0)
         state = self.world.state

@@ -4,16 +4,18 @@ from dataclasses import dataclass, field
 
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
+from msgspec.structs import replace
 
 from ledgers.ledger_machine import ANY_TIME, LedgerMachine
 from ledgers.ledger_world import new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import TransitRecord, VersionState
-from qkms_node.ledger.members.cluster_version import INTEGRATIONS, required_version
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, RELEASE_0_13, required_version
 from qkms_node.ledger.store.references import missing_record
 
 GRACE_MS = 400
+LEASE_MS = 450
 NAMES = st.sampled_from(("a", "team:a"))
 MOUNTS = st.sampled_from(("transit", "team", "team/prod"))
 NUMBERS = st.integers(0, 2)
@@ -42,6 +44,8 @@ class Key:
     minimum: int = 0
     available: int = 0
     chain: str = ""
+    is_leased: bool = False
+    last_lease_ms: int = 0
     erasures: dict[int, int] = field(default_factory=dict)
 
 
@@ -65,7 +69,20 @@ class TransitInAnyOrder(LedgerMachine):
         self.create("a")
 
     def beginning(self):
-        return upgraded()
+        world = upgraded()
+        world.do(c.RaiseVersion(RELEASE_0_13))
+        return world
+
+    def is_held(self, name, but=None):
+        return any(
+            key.last_lease_ms > self.world.time_ms
+            for (kept, delete_ms), (key, _) in self.kept.items()
+            if kept == name and delete_ms != but
+        )
+
+    def stop_leases(self, key):
+        if key.is_leased:
+            key.last_lease_ms = self.world.time_ms + LEASE_MS
 
     def change(self, command, refusal="", *, changes=True):
         """Applies a command on a key; returns the model's key if it was accepted."""
@@ -78,8 +95,10 @@ class TransitInAnyOrder(LedgerMachine):
     def create(self, name):
         self.serial += 1
         command = creation(name, deletion_protection=True, rotation_period_ms=100_000 + self.serial)
+        command = replace(command, max_staleness_ms=LEASE_MS)
         lacks_mount = name == "team:a" and "team" not in self.mounts
-        if self.do(command, "KEY_EXISTS" if name in self.keys else "INVALID_FIELD" * lacks_mount).changed:
+        refusal = "ACTIVATION_TOO_EARLY" if self.is_held(name) else "INVALID_FIELD" * lacks_mount
+        if self.do(command, "KEY_EXISTS" if name in self.keys else refusal).changed:
             self.keys[name] = Key(self.serial)
             self.do(c.RotateKey(request(), name, 1, new(2)))
 
@@ -93,8 +112,17 @@ class TransitInAnyOrder(LedgerMachine):
     def protect(self, name, protects):
         key = self.keys.get(name, Key(0))
         command = c.UpdateKey(request(), name, c.KeyChanges(deletion_protection=protects))
-        if self.change(command, changes=(key.protected, key.pinned) != (protects, protects)):
+        refusal = "ILLEGAL_TRANSITION" * (protects and max(key.erasures.values(), default=0) > self.world.time_ms)
+        if self.change(command, refusal, changes=(key.protected, key.pinned) != (protects, protects)):
             key.protected = key.pinned = protects
+
+    @rule(name=NAMES, allows=st.booleans())
+    def allow_leases(self, name, allows):
+        command = c.UpdateKey(request(), name, c.KeyChanges(allow_leases=allows))
+        if key := self.change(command, changes=self.keys.get(name, Key(0)).is_leased != allows):
+            if not allows:
+                self.stop_leases(key)
+            key.is_leased = allows
 
     @rule(name=NAMES, allows=st.booleans(), exportable=st.booleans(), minimum=NUMBERS)
     def configure(self, name, allows, exportable, minimum):
@@ -129,9 +157,10 @@ class TransitInAnyOrder(LedgerMachine):
         key = self.keys.get(name, Key(0))
         refused = key.pinned or (key.protected and not with_mount)
         if self.change(c.DiscardKey(request(), name, GRACE_MS, with_mount), "DELETION_PROTECTED" * refused):
+            self.stop_leases(key)
             self.kept[name, self.answered[-1][1].key.delete_ms] = (
                 self.keys.pop(name),
-                self.world.time_ms + GRACE_MS,
+                max(self.world.time_ms + GRACE_MS, key.last_lease_ms),
             )
 
     @rule(data=st.data(), recovers=st.booleans(), is_known=st.booleans(), frees_name=st.booleans())
@@ -142,7 +171,9 @@ class TransitInAnyOrder(LedgerMachine):
             self.discard(name, True)
         command = (c.RecoverKey if recovers else c.PurgeKey)(request(), name, delete_ms if is_known else 1)
         refusal = "KEY_NOT_FOUND" if not is_known else "KEY_EXISTS" * (recovers and name in self.keys)
-        if self.do(command, refusal).changed:
+        is_leased = self.kept[name, delete_ms][0].last_lease_ms > self.world.time_ms
+        is_early = self.is_held(name, but=delete_ms) if recovers else is_leased
+        if self.do(command, refusal or "ACTIVATION_TOO_EARLY" * is_early).changed:
             key, _ = self.kept.pop((name, delete_ms))
             self.keys |= {name: key} if recovers else {}
 
@@ -188,6 +219,6 @@ class TransitInAnyOrder(LedgerMachine):
                 ended = VersionState.DESTROY_SCHEDULED if waits else VersionState.DESTROYED
                 assert state.versions[key_id, number].state is ended
         assert dict(state.chains.items()) == {(name, 2): key.chain for name, key in expected.items() if key.chain}
-        assert {name for _, _, name, _ in state.due} == expected.keys()
+        assert {name for _, _, name, _ in state.due} - {""} == expected.keys()
         assert {path: (each.is_enabled, each.disable_upsert) for path, each in state.mounts.items()} == self.mounts
         assert not missing_record(state)

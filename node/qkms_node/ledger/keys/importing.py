@@ -28,6 +28,7 @@ from qkms_node.ledger.keys.conditions import (
 from qkms_node.ledger.keys.copies import digest_salts
 from qkms_node.ledger.keys.discarding import discard, require_discardable
 from qkms_node.ledger.keys.lead_time import get_lead_ms
+from qkms_node.ledger.keys.leases import require_name_released, require_use_ended
 from qkms_node.ledger.keys.numbers import list_run_starts, next_number
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, TransitRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.rules import create_key, make_primary, require_creatable
@@ -86,7 +87,10 @@ def plan_import(state: State, command: ImportKey) -> tuple[KeyRecord | None, lis
     if missing[-1].version > (limit := find_highest_importable(state)):
         raise Refusal("INVALID_FIELD", f"version {missing[-1].version} is above the limit of {limit} for imports")
     records = _build_records(state, command, key or command.key, missing)
-    if key is None and not (command.when_present is WhenPresent.REPLACE and command.key_id in state.keys):
+    if key is None and command.when_present is WhenPresent.REPLACE and command.key_id in state.keys:
+        require_use_ended(state, state.keys[command.key_id])
+        require_name_released(state, command.key_id)
+    elif key is None:
         require_creatable(state, command.key)
     return key, records
 
