@@ -70,17 +70,27 @@ async def test_retention_keeps_intact_backups_and_the_files_of_others(site):
         assert sorted(site.folder.glob("*.signature")) == [locate_signature(third), locate_signature(fourth)]
 
 
+async def replace_shares(site):
+    """Returns the backup with the new root that follows. There may be one before it, with the old root."""
+    epoch = read(site.list()[-1]).active_epoch
+    await site.kms.init_recovery(3, 2, replace=(await site.kms.get_recovery()).set_id)
+    await until(lambda: read(site.list()[-1]).active_epoch > epoch)
+    await site.wait_for_passes()
+    return site.list()[-1]
+
+
 async def test_a_restart_makes_no_backup_and_a_new_recovery_key_does(site):
-    async with site.run() as kms:
+    async with site.run():
         first = await site.start()
         ledger = site.node.ledger()
-    async with site.run(ledger=ledger) as kms:
+    async with site.run(ledger=ledger):
         await site.wait_for_passes()
         assert site.list() == [first]
-        second = await site.wait_for_backup(lambda: kms.init_recovery(3, 2, replace=site.shares.set_id))
-        assert read(second).recovery_set_id != site.shares.set_id
+        await replace_shares(site)
+        extra = set(site.list()) - {first}
+        assert site.shares.set_id not in {read(each).recovery_set_id for each in extra}
         third = await site.wait_for_backup(site.pass_interval)
-        assert set(site.list()) == {first, second, third}
+        assert set(site.list()) == {first, *extra, third}
 
 
 @pytest.mark.parametrize("remembered_sets", [64, 2])
@@ -89,14 +99,12 @@ async def test_replacing_the_shares_again_and_again_pushes_out_no_earlier_backup
 ):
     monkeypatch.setattr("qkms_node.ledger.backups.rules.MAX_RECORDS", remembered_sets)
 
-    async def replace_shares():
-        await kms.init_recovery(3, 2, replace=(await kms.get_recovery()).set_id)
-
     async with site.run() as kms:
         owners = {await site.start(), await site.wait_for_backup(site.pass_interval)}
         owners.add(await site.wait_for_backup(kms.rotate_root))
-        flood = [await site.wait_for_backup(replace_shares) for _ in range(6)]
-        assert set(site.list()) == {*owners, flood[0], *flood[-2:]}
+        flood = [await replace_shares(site) for _ in range(6)]
+        assert set(site.list()) >= {*owners, flood[-1]}
+        assert len(site.list()) == len(owners) + 3, "the first and the last two of the flood stay"
         regular = [await site.wait_for_backup(site.pass_interval) for _ in range(2)]
         assert site.list() == regular
 

@@ -11,6 +11,7 @@ from typing import Any
 import grpc
 import pytest
 
+from basics.eventually import eventually
 from one_node.local_node import LocalNode, local_node
 from one_node.root_waits import recoverable
 from qkms.crypto.kem import HybridPrivateKey
@@ -119,12 +120,16 @@ async def test_replaced_shares_open_nothing(tmp_path: Path) -> None:
         with pytest.raises(e.RecoveryConflict):
             await kms.init_recovery(3, 2)
         new = await kms.init_recovery(3, 2, replace=old.set_id)
-        assert await recoverable(kms) == (1,)
+
+        async def has_only_a_new_root():
+            return (await kms.get_recovery()).epochs == (2,)
+
+        await eventually(has_only_a_new_root)
         with pytest.raises(e.RecoveryFailed, match=f"current set is {new.set_id}"):
             await kms.verify_recovery(old.texts)
         with pytest.raises(e.RecoveryFailed, match="different sets"):
             await kms.verify_recovery([old.texts[0], new.texts[1]])
-        assert await kms.verify_recovery(new.texts[:2]) == (1,)
+        assert await kms.verify_recovery(new.texts[:2]) == (2,)
         for shares, threshold in ((3, 1), (2, 3), (256, 2)):
             with pytest.raises(ValueError, match="at least 2"):
                 await kms.init_recovery(shares, threshold)
