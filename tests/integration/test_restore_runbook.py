@@ -106,6 +106,7 @@ def test_what_is_ten_seconds_old_survives_the_loss_of_every_node(tmp_path):
             vault.start({"sealed": False})
         shell.run(f"qkms policy create late --allow crypto.decrypt --key {KEY}")
         shell.run("qkms role create late --policy late --principal spiffe://example/service/late")
+        shell.run("qkms --profile late/profile.toml cert renew")
         version = kms.rotate_key(KEY).version.version
         ciphertext = kms.encrypt(KEY, b"new")
         assert ciphertext.version == version
@@ -118,6 +119,7 @@ def test_what_is_ten_seconds_old_survives_the_loss_of_every_node(tmp_path):
         output = shell.run(restore, typed=shares)
         assert re.search(r"segments: +\d+ frames?,", output)
         assert "Lost" not in output
+        assert output.count("the lost node's intermediate CA is revoked") == 2
         shell.require_shown(PAGE, "Restore a cluster")
         assert late.decrypt(KEY, ciphertext, timeout=patient(30)).plaintext == b"new"
         if vault is not None:

@@ -1,24 +1,29 @@
 """The runbooks of docs/operate/certificates.md lock out forged certificates, while honest services carry on."""
 
 import shutil
+import tomllib
 from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
+import tomli_w
 
+from foreign_keys.issuers import Issuer
 from qkms.pki.authority import Authority, Subject, read_certificates
 from qkms.pki.chains import is_issued_by
 from qkms_client import Client, errors, load_profile
 from qkms_client.transport.identity.renewal import renew
-from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from real_clusters import released
 from runbooks.runbook_cluster import INIT, NODES, SERVICE, open_runbook_cluster
 from runbooks.walkthrough import read_blocks
+from sdk_programs.attached_service import KEY
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 PAGE = "operate/certificates.md"
 HONEST = (SERVICE, "operator/operator", *(f"node/{node}" for node in NODES))
+POD = "spiffe://example/service/pod"
 THEFT = "2026-03-01T12:00Z"
 OWNERS = (*(f"example/{node}" for node in NODES), "example/operator", "shop")
 
@@ -113,6 +118,33 @@ def test_a_compromised_signing_node_among_programs_of_the_last_release(tmp_path,
         assert not is_under(cluster, "example/operator/operator.pem", first)
         cluster.require_watched(*services)
         assert [service.errors for service in services] == [[], []]
+
+
+def test_the_files_of_a_removed_node_issue_nothing_while_its_renewals_and_logins_go_on(tmp_path):
+    issuer = Issuer()
+    (tmp_path / "token").write_text(issuer.token(exp=2**31))
+    with open_runbook_cluster(tmp_path) as cluster:
+        shell = cluster.shell
+        shell.run("qkms cert renew\nqkms --profile shop/profile.toml cert renew")
+        assert is_under(cluster, "shop/shop.pem", "example/ca/intermediates/node-1.pem")
+        service = cluster.attach()
+        cluster.operator.create_issuer("ci", **issuer.settings(principal=POD))
+        cluster.operator.create_role("pods", principals=[POD], policies=["shop"])
+        profile = cluster.operator.profile
+        listener = tomllib.loads((tmp_path / "example/node-1/node.toml").read_text())["enrol"]["listen"]
+        login = {"addresses": [listener], "token_file": "token"}
+        settings = {"ca": str(profile.ca), "endpoints": dict(profile.endpoints), "login": login}
+        (tmp_path / "pod.toml").write_text(tomli_w.dumps(settings))
+        with Client.from_profile(tmp_path / "pod.toml") as pod:
+            ciphertext = pod.encrypt(KEY, b"x", timeout=patient(15))
+            note_theft(cluster)
+            assert "could sign" not in shell.run("qkms cluster remove node-1 --yes")
+            cluster.kill("node-1")
+            assert pod.decrypt(KEY, ciphertext, timeout=patient(15)).plaintext == b"x"
+        forged = forge(cluster, "forged")
+        require_refused(replace(forged, endpoints={node: forged.endpoints[node] for node in NODES[1:]}))
+        cluster.require_watched(service)
+        assert service.errors == []
 
 
 def test_a_stolen_key_of_a_root_that_the_last_release_gave_to_nodes(tmp_path, old):

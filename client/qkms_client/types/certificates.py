@@ -90,7 +90,7 @@ class RevocationImpact:
     join tokens, members, recovery keys, issuers, grants, tokens, roles and policies that those may have created or
     changed; they stay. `risks`: why it needs `force`. `warnings`: where it may cover more or less than was named.
     `is_recognised`: false if the cluster knows nothing by that name, which is then probably a mistake; None from a
-    node of 0.2.0.
+    node of 0.2.0. `ended`: the names of the tokens and grants that end because their principal is revoked.
     """
 
     revoked: tuple[KnownCertificate, ...]
@@ -102,6 +102,7 @@ class RevocationImpact:
     risks: tuple[str, ...]
     warnings: tuple[str, ...] = ()
     is_recognised: bool | None = None
+    ended: tuple[str, ...] = ()
 
 
 @frozen

@@ -6,15 +6,18 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 
 from ledgers.ledger_machine import LedgerMachine
-from ledgers.ledger_world import request
+from ledgers.ledger_world import NODES, request, seeded
 from qkms.serials import build_serial, format_serial
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
+from qkms_node.ledger.members.cluster_version import RELEASE_0_13
+from qkms_node.ledger.members.records import MemberRecord, MemberRole, SettingsRecord
 
 ROOT = "0" * 64
+OF_NODE_2 = "2" * 64
 PRINCIPALS = st.sampled_from(("alice", "bob"))
-INTERMEDIATES = st.sampled_from(("1" * 64, "2" * 64))
+INTERMEDIATES = st.sampled_from(("1" * 64, OF_NODE_2))
 LIFETIME_MS = 1_000
 
 
@@ -27,7 +30,9 @@ class Issued:
 
 
 class CertificatesInAnyOrder(LedgerMachine):
-    COMMANDS = frozenset({c.RevokeCertificates, c.RecordCertificates, c.CreateToken, c.AdvanceTime})
+    COMMANDS = frozenset(
+        {c.RevokeCertificates, c.RecordCertificates, c.CreateToken, c.CreateGrant, c.RemoveMember, c.AdvanceTime}
+    )
 
     def __init__(self):
         super().__init__()
@@ -36,6 +41,17 @@ class CertificatesInAnyOrder(LedgerMachine):
         self.issuers = set()
         self.cutoffs = {}
         self.logins = {}
+        self.holdings = {}
+        """By id of a token or grant: its principals, and when it was made."""
+        self.spared = None
+        """After the removal of node-2: the certificates that were known then."""
+
+    def beginning(self):
+        world = seeded()
+        world.do(c.BootstrapMembers(tuple(MemberRecord(n, n, n, n, MemberRole.VOTER) for n in NODES)))
+        world.do(c.RaiseVersion(RELEASE_0_13))
+        world.do(c.ReportSettings("node-2", SettingsRecord("", ("signing",), "keyfile", ca_key=OF_NODE_2)))
+        return world
 
     def add(self, principal, family, first_issue_ms, issuer):
         number = len(self.issued)
@@ -45,6 +61,9 @@ class CertificatesInAnyOrder(LedgerMachine):
 
     def is_revoked(self, one):
         is_old = one.id.first_issue_ms < self.cutoffs.get(one.id.principal, 0)
+        is_unknown = self.spared is not None and one.id.fingerprint not in self.spared
+        if is_unknown and one.id.issuers[0] == OF_NODE_2:
+            return True
         return is_old or one.family in self.families or one.id.issuers[0] in self.issuers
 
     def revoke(self, selector, changes):
@@ -67,6 +86,9 @@ class CertificatesInAnyOrder(LedgerMachine):
         reported = c.ReportedCertificate(one.id, one.expire_ms, Source.FIRST_USE)
         self.do(c.RecordCertificates("node-1", (reported,)), changes=False)
         one.is_known = True
+        if self.spared:  # An expired certificate leaves the inventory.
+            expired = {each.id.fingerprint for each in self.issued if each.expire_ms <= self.world.time_ms}
+            self.spared -= expired
         valid = {each.id.fingerprint for each in self.issued if each.expire_ms > self.world.time_ms}
         assert set(self.world.state.certificates) == valid & {e.id.fingerprint for e in self.issued if e.is_known}
 
@@ -87,12 +109,34 @@ class CertificatesInAnyOrder(LedgerMachine):
         self.revoke(Selector(serial=one.id.serial), one.family not in self.families)
         self.families.add(one.family)
 
-    @rule(principal=PRINCIPALS, ago_ms=st.sampled_from((0, 1, 400)))
+    @rule(principal=PRINCIPALS, ago_ms=st.sampled_from((0, 1, 400, 6_000)))
     def revoke_by_principal(self, principal, ago_ms):
         cutoff = self.world.time_ms - ago_ms
         earlier = self.cutoffs.get(principal, 0)
         self.revoke(Selector(principal=principal, issued_before_ms=cutoff), cutoff > earlier)
         self.cutoffs[principal] = max(cutoff, earlier)
+        for name, (principals, create_ms) in list(self.holdings.items()) if cutoff > earlier else ():
+            if principal in principals and (ago_ms < 5_000 or create_ms <= cutoff):
+                del self.holdings[name]
+
+    @rule(principal=PRINCIPALS)
+    def issue_token(self, principal):
+        name = f"f{self.world.state.revision:031x}"
+        self.do(c.CreateToken(request(principal="admin"), name, principal, 10**9))
+        self.holdings[name] = (principal,), self.world.time_ms
+
+    @rule(grantor=st.sampled_from(("alice", "admin")), grantee=PRINCIPALS)
+    def grant(self, grantor, grantee):
+        name = f"g{self.world.state.revision}"
+        self.do(c.CreateGrant(request(principal=grantor), name, grantee, ("crypto.decrypt",), ("a",), (), 10**9))
+        self.holdings[name] = (grantor, grantee), self.world.time_ms
+
+    @rule()
+    @precondition(lambda self: self.spared is None)
+    def remove_the_signing_node(self):
+        self.spared = set(self.world.state.certificates)
+        self.do(c.RemoveMember(request(), "node-2"))
+        self.pass_time(1)
 
     @rule()
     def revoke_by_issuer(self):
@@ -108,4 +152,11 @@ class CertificatesInAnyOrder(LedgerMachine):
         state = self.world.state
         for one in self.issued:
             assert (find_revocation(state, one.id) is not None) == self.is_revoked(one), one
-        assert set(state.tokens) == {name for name, one in self.logins.items() if not self.is_revoked(one)}
+        logins = {name for name, one in self.logins.items() if not self.is_revoked(one)}
+        # A certificate that was spared counts as revoked once it has left the inventory, but keeps its logins.
+        pruned = {
+            name
+            for name, one in self.logins.items()
+            if one.id.issuers[0] == OF_NODE_2 and self.spared is not None and one.expire_ms <= self.world.time_ms
+        }
+        assert {*state.tokens, *state.grants} - pruned == {*logins, *self.holdings} - pruned

@@ -243,6 +243,12 @@ async def revoke_a_certificate(walk):
     done = await walk.expect(walk.admin.revoke_certificates(selector))
     assert done.revocation.name in {each.name async for each in walk.admin.list_revocations()}
     certificate.is_revoked = True
+    if selector.principal:
+        for token in (each for each in walk.tokens if each.principal == selector.principal):
+            token.is_revoked = True
+        walk.access.grants = [
+            each for each in walk.access.grants if selector.principal not in (each.grantor, each.grantee)
+        ]
     await walk.skip_to(walk.now_ms + 1_000)
     await walk.leave_bounds()
     identity = next(each for each in SERVICES if each.uri == certificate.principal)

@@ -237,6 +237,7 @@ def _encode_impact(impact: Impact, revocation: str) -> pb.RevocationImpact:
         remaining=map(_encode_certificate, impact.remaining[:MAX_SHOWN]),
         remaining_count=len(impact.remaining),
         ended_logins=impact.ended_logins,
+        ended=impact.ended[:MAX_SHOWN],
         leftovers=impact.leftovers[:MAX_SHOWN],
         risks=impact.risks,
         warnings=impact.warnings,

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 
 from qkms.access_patterns import EXTERNAL
 from qkms_node.ledger.access.patterns import any_matches
+from qkms_node.ledger.access.tokens import list_lineage
+from qkms_node.ledger.certificates.holdings import list_holdings
 from qkms_node.ledger.certificates.inventory import find_member_certificate
 from qkms_node.ledger.certificates.matching import any_covers, find_revocation, read_node_id
 from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord, Selector
@@ -35,6 +37,7 @@ class Impact:
     revoked: list[CertificateRecord]
     remaining: list[CertificateRecord]
     ended_logins: int
+    ended: list[str]
     leftovers: list[str]
     risks: list[str]
     obstacle: str
@@ -91,7 +94,11 @@ def assess(
 
     logins = list_ended_logins(state, selectors)
     invited = list_ended_invitations(state, selectors)
-    ended = {*(f"tokens/{name}" for name in logins), *(f"joinTokens/{name}" for name in invited)}
+    holdings = list_holdings(state, selector)
+    ended = {*holdings, *(f"tokens/{name}" for name in logins), *(f"joinTokens/{name}" for name in invited)}
+    for token in state.tokens.values() if holdings else ():
+        if token.parent and any(f"tokens/{each.token_id}" in ended for each in list_lineage(state, token)):
+            ended.add(f"tokens/{token.token_id}")
     may_forge = bool(cas) and not (principals and all(each.startswith(EXTERNAL) for each in principals))
     since_ms = _find_start_ms(state, selector, revoked)
     suspects = Suspects(principals, since_ms, may_forge, is_covered, ended, allows)
@@ -99,6 +106,7 @@ def assess(
         revoked=revoked,
         remaining=[r for r in valid if r.id.principal in principals or not cas.isdisjoint(_list_issuers(r))],
         ended_logins=len(logins),
+        ended=holdings,
         leftovers=list_leftovers(state, suspects),
         risks=risks,
         obstacle=_explain_lost_quorum(voters(state), members, lost),

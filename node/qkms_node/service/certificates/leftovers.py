@@ -1,7 +1,7 @@
 """Lists what the holder of a revoked certificate may have left behind to keep its access. Changes nothing.
 
 `ACCESS` declares for each table of the ledger whether its records give access, and if so, how to find who made
-one and who holds it. A credential has a life of its own, so a revocation only lists these records.
+one and who holds it. Most have a life of their own, so a revocation only lists them.
 """
 
 import re

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms.findings import Report
 from qkms.pki.authority import LEAF_LIFETIME, Authority, AuthorityUnusable, Subject, has_expired
+from qkms.pki.identifiers import read_identifiers
 from qkms.pki.leaf import common_name_of
 from qkms.pki.renewal import is_expiring
 from qkms.sentences import Text
@@ -64,6 +65,13 @@ class Signing:
         """Returns the CA, if this node has one that may sign."""
         authority = self._ca.get_current()
         return None if authority is None or self._find_problem(authority) else authority
+
+    def find_intermediate(self) -> str:
+        """Returns the key hash of this node's intermediate CA, even if it may not sign, or nothing."""
+        authority = self._ca.get_current()
+        if authority is None or not authority.chain:
+            return ""
+        return read_identifiers(authority.certificate.public_bytes(Encoding.DER)).key_hash
 
     def require_authority(self, *, accepts_chain: bool) -> Authority:
         """Returns the CA. Raises CA_NOT_HERE, so that the caller asks another node.

@@ -132,7 +132,8 @@ async def test_leftovers_are_listed(node):
     await node.admin.add_member("node-8", "127.0.0.8:1", "127.0.0.8:2")
     await node.admin.create_token("honest", ttl=timedelta(hours=1))
     impact = (await node.admin.revoke_certificates(CertificateSelector(principal=BOB.uri))).impact
-    assert impact.leftovers == ("members/node-9", grant.name, token.record.name, "policies/wide")
+    assert impact.leftovers == ("members/node-9", token.record.name, "policies/wide")
+    assert impact.ended == (grant.name,)
 
 
 @pytest.mark.parametrize(

@@ -45,17 +45,19 @@ async def test_every_operation_is_refused(node, monkeypatch, is_open):
     revision = node.node.node.base.store.revision
     for row in rows:
         is_sent_away = row.listener == "crypto" and row.method.startswith("CryptoService/")
-        if not is_sent_away and row.frontend not in ("xks", "vault token"):  # those have no certificate
+        if not is_sent_away and row.frontend != "xks":  # its credential is in a file
             assert await row.send(node, subject) in ("PERMISSION_DENIED", UNTOLD), row
     with pytest.raises(grpc.aio.AioRpcError, match="was revoked") as refusal:
         await crypto_pb2_grpc.CryptoServiceStub(node.crypto).RandomBytes(crypto_pb2.RandomBytesRequest(length=1))
     assert refusal.value.code() is grpc.StatusCode.UNAVAILABLE
     assert node.node.node.base.store.revision == revision
-    assert (await node.vault("transit/random", by_token=True)).status_code == 200
+    assert (await node.vault("transit/random", by_token=True)).status_code == 403
 
 
 async def test_another_credential_does_not_help_a_revoked_certificate(node):
     await node.admin.revoke_certificates(BY_PRINCIPAL)
+    node.token = (await node.admin.create_token(BOB.uri, ttl=timedelta(hours=1))).token
+    assert (await node.vault("transit/random", by_token=True)).status_code == 200
     node.plain = node.http
     response = await node.vault("transit/random", by_token=True)
     assert (response.status_code, "was revoked" in response.text) == (403, True)

@@ -125,10 +125,11 @@ async def test_tokens_end_with_the_certificate_that_they_descend_from(vault, ver
     assert not await vault.is_valid(child)
 
 
-async def test_child_of_an_issued_token_depends_on_no_certificate(vault):
+async def test_an_issued_token_and_its_child_end_with_their_principal(vault):
     child = (await vault.create(vault.parent))["client_token"]
-    await vault.front.admin.revoke_certificates(CertificateSelector(principal=BOB.uri), force=True)
-    assert [await vault.is_valid(vault.parent), await vault.is_valid(child)] == [True, True]
+    done = await vault.front.admin.revoke_certificates(CertificateSelector(principal=BOB.uri), force=True)
+    assert [await vault.is_valid(vault.parent), await vault.is_valid(child)] == [False, False]
+    assert not [name for name in done.impact.leftovers if name.startswith("tokens/")]
 
 
 async def test_principal_that_may_not_log_in_gets_no_child(vault):

@@ -20,10 +20,12 @@ from qkms_node.ledger.members.cluster_version import (
     RECOVERY,
     RELEASE_0_9,
     RELEASE_0_10,
+    RELEASE_0_12,
+    RELEASE_0_13,
     SERVICES,
     required_version,
 )
-from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.members.records import MemberRecord, MemberRole, SettingsRecord
 from qkms_node.ledger.store.snapshot import restore, snapshot
 
 ROOT = "0" * 64
@@ -70,6 +72,51 @@ def test_removal_revokes_the_member_from_version_8(version):
     assert find_revocation(world.state, rejoined) is None
     assert find_revocation(world.state, certificate("other", "spiffe://example/node/node-1")) is None
     assert list_audited(world) == [record.selector for record in world.state.revocations.values()]
+
+
+def give_ca(world, node_id, ca_key):
+    world.do(c.ReportSettings(node_id, SettingsRecord("", ("signing",), "keyfile", ca_key=ca_key)))
+
+
+def test_a_removal_revokes_the_members_ca_but_not_its_known_certificates():
+    world = form_cluster(RELEASE_0_13)
+    give_ca(world, "node-2", STOLEN)
+    report(world, honest := certificate("honest"))
+    world.do(c.RemoveMember(request(), "node-2"))
+    report(world, forged := certificate("forged"))
+    assert find_revocation(world.state, honest) is None
+    assert find_revocation(world.state, forged).reason == "its node node-2 was removed"
+    assert STOLEN in [selector.issuer for selector in list_audited(world)], "a restore must repeat it"
+
+
+@pytest.mark.parametrize("case", ["shared", "root", "full inventory"])
+def test_a_removal_keeps_a_ca_whose_revocation_would_hurt_others(monkeypatch, case):
+    world = form_cluster(RELEASE_0_13)
+    report(world, certificate("own", "spiffe://example/node/node-1"), is_own=True)
+    ca_key = ROOT if case == "root" else STOLEN
+    give_ca(world, "node-2", ca_key)
+    if case == "shared":
+        give_ca(world, "node-1", STOLEN)
+    if case == "full inventory":
+        monkeypatch.setattr(inventory, "MAX_CERTIFICATES", 1)
+    assert world.do(c.RemoveMember(request(), "node-2")).changed
+    assert find_revoked_issuer(world.state, [ca_key]) is None
+
+
+@pytest.mark.parametrize("version", [RELEASE_0_12, RELEASE_0_13])
+def test_the_tokens_and_grants_of_a_revoked_principal_end_from_version_21(version):
+    world = form_cluster(version)
+    for principal in ("alice", "bob"):
+        world.do(c.CreateToken(request(principal="admin"), principal, principal, 10**6))
+        world.do(
+            c.CreateGrant(request(principal="admin"), principal, principal, ("crypto.decrypt",), ("a",), (), 10**6)
+        )
+    revoke(world, principal="alice", issued_before_ms=world.time_ms)
+    left = {"bob"} if version == RELEASE_0_13 else {"alice", "bob"}
+    assert set(world.state.tokens) == left
+    assert set(world.state.grants) == left
+    audited = {each["resource"] for each in map(fields_of, world.state.audit) if "revoke_" in each["method"]}
+    assert ({"tokens/alice", "grants/alice"} <= audited) == (version == RELEASE_0_13)
 
 
 def test_serial_with_a_principal_spares_other_principals():
