@@ -97,7 +97,7 @@ class AccessReplay:
     ) -> None:
         for name in sorted({*before, *logged, *after}):
             resource = f"{collection}/{name}"
-            old, wanted, new = (_describe(table.get(name)) for table in (before, logged, after))
+            old, wanted, new = (describe_access(table.get(name)) for table in (before, logged, after))
             time_ms = self._times.get(resource) or (after.get(name) or logged[name]).update_ms
             if new != old:
                 findings.applied.append(Finding(resource, new or "deleted", time_ms))
@@ -105,7 +105,7 @@ class AccessReplay:
                 findings.lost.append(Finding(resource, wanted, time_ms))
 
 
-def _describe(record: PolicyRecord | RoleRecord | None) -> str:
+def describe_access(record: PolicyRecord | RoleRecord | None) -> str:
     """The content, in enough detail to type it again; empty for None."""
     if record is None:
         return ""

@@ -28,8 +28,20 @@ from qkms_node.service.restore.replay.records import Tail
 ALLOW = RuleRecord(("crypto.decrypt",))
 DENY = RuleRecord(("crypto.decrypt",), effect="deny")
 ISSUER = IssuerSettings("https://issuer.example", "qkms", {"sub": ("a",)}, "spiffe://test/ci/a", HOUR_MS)
-DEFENCES = ("certificate", "compromise", "token", "grant", "deny", "issuer", "logins")
-KINDS = (*DEFENCES, "disable", "destroy", "deactivate", "key", "minimum", "policy", "role")
+DEFENCES = (
+    "certificate",
+    "compromise",
+    "token",
+    "grant",
+    "deny",
+    "issuer",
+    "logins",
+    "disable",
+    "key",
+    "policy",
+    "role",
+)
+KINDS = (*DEFENCES, "destroy", "deactivate", "minimum")
 
 
 def do(world, command):

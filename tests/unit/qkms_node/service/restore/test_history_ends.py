@@ -130,7 +130,7 @@ async def test_without_an_audit_copy_a_revocation_stays_unless_it_is_skipped(sit
         assert done.returncode == 0, done.stderr
         state = restore(node.ledger())
     undone = [name for name, (_, is_in_force) in withdrawals.items() if not is_in_force(state)]
-    assert undone == ["grants/grant", "keys/disabled"]
+    assert undone == ["grants/grant"]
     async with local_node(site.home / "other") as node, AsyncClient(node.profile()) as kms:
         found = await send(site, kms.recover_versions, site.list()[0], ["compromised", "sound"], at=moment)
         assert ([each.state for each in found.versions], found.warnings) == (["COMPROMISED", "SUSPENDED"], ())
