@@ -28,6 +28,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes: [ReadWriteOnce]
+  storageClassName: "qkms-backups"
   resources:
     requests:
       storage: 10Gi
@@ -60,6 +61,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes: [ReadWriteOnce]
+  storageClassName: "qkms-backups"
   resources:
     requests:
       storage: 10Gi
@@ -92,6 +94,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes: [ReadWriteOnce]
+  storageClassName: "qkms-backups"
   resources:
     requests:
       storage: 10Gi

@@ -128,6 +128,7 @@ def test_install(admin):
     admin.set_values(
         image="localhost/qkms:1", scheduling={"separateMachines": False}, resources={"requests": {"cpu": "100m"}}
     )
+    admin.set_values(backups={"requireRetain": False})  # the guest's local volumes have no class
     output += admin.type(install)
     admin.forwarding.start()
     admin.type(shares)
