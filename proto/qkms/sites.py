@@ -6,7 +6,7 @@ also needs a route of links to every site with voters, on which running nodes pa
 """
 
 from collections.abc import Collection, Iterator, Sequence, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 Policy = Literal["require_qkd", "prefer_qkd", "pqc_only"]
@@ -68,7 +68,7 @@ class Analysis:
     """The predicted behaviour of a layout.
 
     Attributes:
-        grade: The root's grade while everything works, or None if there would never be a root.
+        grade: The root's grade while everything works, or None if there would never be a new root.
         reached: The largest group of sites with nodes that QKD links connect.
         unreachable: The other sites whose nodes need the root.
     """
@@ -80,20 +80,30 @@ class Analysis:
     failures: tuple[Failure, ...]
 
 
-def analyse(sites: Sequence[Site], links: Sequence[Link], policy: Policy = "require_qkd") -> Analysis:
-    """Analyses a layout. Sites that only links name have no nodes."""
+def analyse(
+    sites: Sequence[Site], links: Sequence[Link], policy: Policy = "require_qkd", *, has_qkd_root: bool = False
+) -> Analysis:
+    """Analyses a layout. Sites that only links name have no nodes.
+
+    `has_qkd_root`: the cluster has such a root now, which require_qkd never replaces by one without QKD.
+    """
     holding = [site for site in sites if site.voters or site.learners]
     group = max(
         (_reach(site.id, {each.id for each in holding}, links) for site in holding),
         key=lambda names: sum(len(site.voters) for site in holding if site.id in names),
         default=set(),
     )
+    grade = _predict_grade(sites, links, policy, set())
+    failures = tuple(_list_failures(sites, links, policy))
+    if has_qkd_root and (policy, grade) == ("require_qkd", "PQC"):
+        grade = None
+        failures = tuple(replace(each, rotation=None) for each in failures)
     return Analysis(
         policy,
-        _predict_grade(sites, links, policy, set()),
+        grade,
         tuple(site.id for site in holding if site.id in group),
         tuple(site.id for site in holding if site.id not in group),
-        tuple(_list_failures(sites, links, policy)),
+        failures,
     )
 
 
@@ -124,6 +134,8 @@ def describe_grade(analysis: Analysis) -> str:
         return "There is no root: no node can hold one."
     if analysis.policy == "pqc_only":
         return "The root has grade PQC: the policy is pqc_only."
+    if analysis.grade is None and not unreachable:
+        return "There is no new root under require_qkd: all voters are in one site, so the QKD root stays."
     if analysis.grade is None:
         return f"There is no root under require_qkd: {gap}."
     if analysis.grade == "QKD_PQC":

@@ -44,6 +44,8 @@ def lose_site(cluster):
     shell.wait_until("qkms status", "^history: ")
     _repeat_lost_revocations(cluster)
     cluster.service.wait_until_served()
+    shell.wait_until("qkms root show", "never lowers the root's grade")
+    shell.run("qkms root policy prefer_qkd")  # the lost machines are in other hands
     shell.wait_until("qkms root show", r"^\d+ +ACTIVE +PQC ")
     shell.run(f"qkms keys rotate {LEASED}")  # daily work goes on, under a root without QKD
     _grow_back(cluster, grow)
@@ -58,6 +60,7 @@ def _grow_back(cluster, block):
     run_replacement(cluster, witness, WITNESS, 3)
     write_topology(cluster)
     shell.wait_until("qkms root show", r"^\d+ +ACTIVE +QKD\+PQC ")
+    shell.run("qkms root policy require_qkd")
     _, recover = cluster.read("recover-versions", "Save the keys of a second history", {"/mnt/backups": "copy"})
     [version] = re.findall(r"versions/(\d+): recovered", shell.run(recover, typed=cluster.shares))
     shell.run(f"qkms keys enable {KEY} {version}")

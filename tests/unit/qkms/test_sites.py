@@ -29,6 +29,14 @@ def test_one_link_depends_on_the_larger_site():
     }
 
 
+def test_a_qkd_root_stays_in_one_site_unless_the_policy_is_lowered():
+    kept = analyse([TWO_IN_A], [], has_qkd_root=True)
+    assert {kept.grade, *(each.rotation for each in kept.failures)} == {None}
+    assert "the QKD root stays" in describe_grade(kept)
+    assert analyse([TWO_IN_A], []).grade == "PQC"
+    assert analyse([TWO_IN_A], [], "prefer_qkd", has_qkd_root=True).grade == "PQC"
+
+
 def test_witness_keeps_writes_but_confirms_no_root():
     effects = list_effects([A, B, WITNESS], join("ab"))
     assert effects["site a"] == effects["node b1"] == (True, "usable", None)

@@ -15,18 +15,18 @@ from qkms_node.ledger.sites.topology import Topology
 from qkms_node.ledger.state import Refusal
 
 
-def check_grade(epoch: int, grade: Grade, topology: Topology) -> None:
+def check_grade(epoch: int, grade: Grade, topology: Topology, *, has_qkd_root: bool) -> None:
     """Refuses a new epoch whose grade does not fit the topology.
 
-    If all custodians are in one site, the root crosses no QKD link, so its grade must be PQC. If they are in
-    several sites, grade PQC is refused where the root policy requires QKD.
+    If all custodians are in one site, the root crosses no QKD link, so its grade must be PQC. Where the root
+    policy requires QKD, that grade is refused if they are in several sites, or if it would replace a QKD root.
     """
-    if topology.count_sites(topology.custodians) < 2:
-        if grade is not Grade.PQC:
-            raise Refusal(
-                "EPOCH_CONFLICT", f"all voters are in one site now, so epoch {epoch} gets no QKD; seed again"
-            )
-    elif grade is Grade.PQC and topology.root_policy is RootPolicy.REQUIRE_QKD:
+    spans_sites = topology.count_sites(topology.custodians) > 1
+    if not spans_sites and grade is not Grade.PQC:
+        raise Refusal(
+            "EPOCH_CONFLICT", f"all voters are in one site now, so epoch {epoch} gets no QKD; seed again"
+        )
+    if (spans_sites or has_qkd_root) and grade is Grade.PQC and topology.root_policy is RootPolicy.REQUIRE_QKD:
         raise Refusal("SHARE_BELOW_GRADE", f"root epoch {epoch} has no QKD, which the root policy requires")
 
 

@@ -29,7 +29,7 @@ INVARIANTS = {
     "frames-merge": "a backup plus the changed rows of any nodes equals the committed state",
     "shares-work": "shares that the operator has stored open every backup, and keep opening every root in use",
     "qkd-key-once": "no QKD key or pad is used twice",
-    "honest-grade": "a grade claims no more than the links delivered",
+    "honest-grade": "a grade claims no more than the links delivered, and `require_qkd` never lowers it",
     "qkd-between-sites": "an eavesdropper between sites opens no root or key version of grade `QKD_PQC`, "
     "and no version that was imported under such a root",
     "no-guess-confirmed": "nothing that such an eavesdropper records confirms a guess of imported material",

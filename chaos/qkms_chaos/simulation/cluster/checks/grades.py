@@ -70,7 +70,8 @@ class Grades:
         has_two_sites = len(plan.topology.list_sites(root.voters)) > 1
         known = [node for node in root.voters if node == root.leader_id or node in state.attachments]
         policies = [str(declared)] if declared else [plan.get_policy(node) for node in known]
-        if root.grade is Grade.PQC and has_two_sites and "require_qkd" in policies:
+        replaces_qkd = bool(state.active_epoch) and state.active_root().grade is not Grade.PQC
+        if root.grade is Grade.PQC and (has_two_sites or replaces_qkd) and "require_qkd" in policies:
             self._breach("honest-grade", f"epoch {root.epoch} has no QKD, which the policy requires")
 
     def _use(self, epoch: int, *key_ids: str) -> None:

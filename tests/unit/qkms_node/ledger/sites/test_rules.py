@@ -36,6 +36,17 @@ def two_sites(**options):
     return world
 
 
+@pytest.mark.parametrize("version", [20, 21])
+def test_from_version_21_on_no_leader_can_lower_the_grade_under_require_qkd(version):
+    world = two_sites(version=version)
+    one_site = {"a": "a1 a2 b1"}
+    assert world.do(declare(world, one_site, root_policy=RootPolicy.REQUIRE_QKD)).changed
+    if version == 21:
+        refuse(world, stage(world, "a1", "a2", "b1", grade=Grade.PQC), "SHARE_BELOW_GRADE", "policy")
+        world.do(declare(world, one_site, root_policy=RootPolicy.PREFER_QKD))
+    assert world.do(stage(world, "a1", "a2", "b1", grade=Grade.PQC)).changed
+
+
 def test_nodes_share_a_site_only_if_id_and_certificate_of_their_kme_are_equal():
     world = found("n1", "n2", "n3", "n4")
     for node, identity in (("n1", "cert-1 Alice"), ("n2", "cert-1 Alice"), ("n3", "cert-3 Alice")):

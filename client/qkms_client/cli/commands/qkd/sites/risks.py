@@ -5,14 +5,26 @@ from dataclasses import replace
 from itertools import product
 
 from qkms import sites as layout
-from qkms_client.types import DeclaredTopology, Member, MemberRole, RootPolicy, Site, SiteLink, Topology
+from qkms_client.types import (
+    DeclaredTopology,
+    Grade,
+    Member,
+    MemberRole,
+    NodeStatus,
+    RootPolicy,
+    Site,
+    SiteLink,
+    Topology,
+)
 
 _POLICIES: dict[RootPolicy, layout.Policy] = {RootPolicy.PQC_ONLY: "pqc_only", RootPolicy.PREFER_QKD: "prefer_qkd"}
 _GRADES = (None, "PQC", "QKD_PQC")
 
 
-def analyse(topology: Topology, members: Sequence[Member]) -> layout.Analysis:
+def analyse(topology: Topology, status: NodeStatus) -> layout.Analysis:
     """Returns the root's grade and the effect of each failure. An unknown policy counts as require_qkd."""
+    members = status.members
+    has_qkd_root = status.active_root is not None and status.active_root.grade is not Grade.PQC
     voters = {member.id for member in members if member.role is MemberRole.VOTER}
     sites = [
         layout.Site(
@@ -25,7 +37,9 @@ def analyse(topology: Topology, members: Sequence[Member]) -> layout.Analysis:
     ]
     usable = [link for link in topology.links if not list_missing_kmes(topology, members, link)]
     links = [layout.Link((link.sites[0], link.sites[1])) for link in usable]
-    return layout.analyse(sites, links, _POLICIES.get(topology.root_policy, "require_qkd"))
+    return layout.analyse(
+        sites, links, _POLICIES.get(topology.root_policy, "require_qkd"), has_qkd_root=has_qkd_root
+    )
 
 
 def list_missing_kmes(topology: Topology, members: Sequence[Member], link: SiteLink) -> list[str]:
@@ -39,7 +53,7 @@ def list_missing_kmes(topology: Topology, members: Sequence[Member], link: SiteL
     ]
 
 
-def list_risks(topology: Topology, members: Sequence[Member], declared: DeclaredTopology) -> Iterator[str]:
+def list_risks(topology: Topology, status: NodeStatus, declared: DeclaredTopology) -> Iterator[str]:
     """Yields each consequence of a new declaration that needs confirmation."""
     following = _predict(topology, declared)
     was = _locate(topology)
@@ -52,11 +66,13 @@ def list_risks(topology: Topology, members: Sequence[Member], declared: Declared
                 f"{', '.join(node for node in holders if node not in moved)} (site {site.id}), so the network "
                 "between them must be as trusted as a site"
             )
-    before = analyse(topology, members)
-    after = analyse(following, members)
+    before = analyse(topology, status)
+    after = analyse(following, status)
     cut_off = _list_unreached(following, after) - _list_unreached(topology, before)
     lower = _GRADES.index(after.grade) < _GRADES.index(before.grade)
-    if after.grade is None and (cut_off or lower):
+    if after.grade is None and lower and not after.unreachable:
+        yield "all voters would be in one site, so under require_qkd the root could not be rotated"
+    elif after.grade is None and (cut_off or lower):
         given = "" if following.root_policy else " if a voter has root.policy = require_qkd"
         yield f"the root could not reach {_name_gap(after)}, so it could not be rotated{given}"
     elif cut_off and after.grade == "PQC":

@@ -5,13 +5,14 @@ from collections.abc import Sequence
 from qkms.sites import format_analysis
 from qkms_client.cli.commands.qkd.sites.risks import analyse, list_missing_kmes
 from qkms_client.cli.output import table
-from qkms_client.types import Member, MemberRole, Site, SiteLink, Topology
+from qkms_client.types import Member, MemberRole, NodeStatus, Site, SiteLink, Topology
 
 PREDICTION = "For a new root epoch, if each node has the KMEs of its site:"
 
 
-def format_topology(topology: Topology, members: Sequence[Member]) -> str:
+def format_topology(topology: Topology, status: NodeStatus) -> str:
     """Sites, links and settings, and which failures the layout survives."""
+    members = status.members
     learners = {member.id for member in members if member.role is MemberRole.LEARNER}
     sites = [_site_row(topology, site, learners) for site in topology.sites]
     links = [_link_row(topology, link, members) for link in topology.links]
@@ -21,7 +22,7 @@ def format_topology(topology: Topology, members: Sequence[Member]) -> str:
             table(("site", "nodes", "witnesses", "KMEs", "source"), sites),
             table(("link", "KMEs", "relays", "source"), links) if links else none,
             f"{describe_policy(topology)}\npreferred site: {topology.declared.preferred_site or 'none'}",
-            f"{PREDICTION}\n{format_analysis(analyse(topology, members))}",
+            f"{PREDICTION}\n{format_analysis(analyse(topology, status))}",
         )
     )
 
