@@ -180,7 +180,7 @@ class Workload:
                 SIGNING_KEY: batch.sign(SIGNING_KEY, b""),
                 SHARED_KEY: batch.mac(SHARED_KEY, b""),
             }
-            uses = {key: special.get(key) or batch.encrypt(key, b"") for key in keys}
+            uses = {key: special.get(key, batch.encrypt(key, b"")) for key in keys}
             if (
                 SHARED_KEY in keys
                 and states.get((SHARED_KEY, keys[SHARED_KEY].primary)) is not VersionState.ACTIVE
