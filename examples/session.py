@@ -19,9 +19,7 @@ from qkms_client import Client
 def send(kms: Client, port: int, peer: str, text: str) -> None:
     with socket.create_connection(("127.0.0.1", port)) as connection:
         # The id of a session is no secret: it only tells the peer what to join.
-        session = kms.open_session(
-            peer, announce=lambda id_: connection.sendall(f"{id_}\n".encode()), require_authentication=True
-        )
+        session = kms.open_session(peer, announce=lambda id_: connection.sendall(f"{id_}\n".encode()))
         connection.sendall(AESGCM(session.send_key()).encrypt(bytes(12), text.encode(), None))
 
 
@@ -30,7 +28,7 @@ def receive(kms: Client, port: int) -> None:
         print(f"waiting on port {server.getsockname()[1]}", flush=True)
         connection, _ = server.accept()
     with connection, connection.makefile("rb") as stream:
-        session = kms.join_session(stream.readline().decode().strip(), require_authentication=True)
+        session = kms.join_session(stream.readline().decode().strip())
         # Each key serves one direction; this one encrypts a single message, so a fixed nonce is safe.
         text = AESGCM(session.receive_key()).decrypt(bytes(12), stream.read(), None)
         print(f"{session.peer}: {text.decode()}", flush=True)

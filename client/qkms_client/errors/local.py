@@ -29,7 +29,7 @@ class SessionNotAuthenticated(SessionRejected):
     """Authentication is required, and one end has not proven its identity; the message says which, and why."""
 
     default_reason = "SESSION_NOT_AUTHENTICATED"
-    advice = "follow the message; if both ends run this release, suspect a man in the middle"
+    advice = "check that each end's profile has the other's CA; if so, suspect a man in the middle"
 
 
 class UpgradeRequired(QkmsError):
