@@ -1,6 +1,7 @@
 /* A PKCS #11 library that passes all calls to the library at REAL. While the file HANG exists, the calls that reach a
  * token do not return, and write their process id to the file HUNG. If the file LOSE exists, the next encryption or
- * decryption removes it and finds all sessions closed. Each login adds a byte to LOGINS. Built by softhsm.py. */
+ * decryption removes it and finds all sessions closed. Each login adds a byte to LOGINS. While the file GENERIC
+ * exists, a refused login gets CKR_FUNCTION_FAILED. Built by softhsm.py. */
 #include <dlfcn.h>
 #include <stdio.h>
 #include <unistd.h>
@@ -10,7 +11,7 @@ typedef ulong_t (*function)();
 struct list { unsigned char version[2]; function call[68]; };
 
 enum { FINALIZE = 1, GET_FUNCTION_LIST = 3, CLOSE_SESSION = 13, LOGIN = 18, LOGOUT = 19, ENCRYPT = 30, DECRYPT = 34 };
-enum { OPEN_SESSION = 12, CLOSE_ALL_SESSIONS = 14, ARGUMENTS_BAD = 7 };
+enum { OPEN_SESSION = 12, CLOSE_ALL_SESSIONS = 14, FUNCTION_FAILED = 6, ARGUMENTS_BAD = 7 };
 
 static struct list *real, ours;
 static ulong_t slot;
@@ -45,7 +46,8 @@ static void hang(void) {
     static ulong_t hanging_##NUMBER(ulong_t a, ulong_t b, ulong_t c, ulong_t d, ulong_t e) { \
         hang(); \
         observe(NUMBER); \
-        return real->call[NUMBER](a, b, c, d, e); \
+        ulong_t result = real->call[NUMBER](a, b, c, d, e); \
+        return NUMBER == LOGIN && result && !access(GENERIC, F_OK) ? FUNCTION_FAILED : result; \
     }
 #define EACH(DO) DO(FINALIZE) DO(CLOSE_SESSION) DO(LOGIN) DO(LOGOUT) DO(ENCRYPT) DO(DECRYPT)
 #define INSTALL(NUMBER) ours.call[NUMBER] = (function)hanging_##NUMBER;

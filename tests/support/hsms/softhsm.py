@@ -29,7 +29,7 @@ def with_ivs_of_its_own(folder: Path, *, silent: bool) -> Path | None:
 
 def hanging(folder: Path) -> Path | None:
     """Builds a wrapper that hangs while `folder`/hang exists (see hanging_token.c); None without a compiler."""
-    files = (f'-D{name.upper()}="{folder / name}"' for name in ("hang", "hung", "lose", "logins"))
+    files = (f'-D{name.upper()}="{folder / name}"' for name in ("hang", "hung", "lose", "logins", "generic"))
     return _build_wrapper(folder, "hanging_token", *files)
 
 

@@ -195,6 +195,35 @@ async def test_unanswered_pin_is_sent_again_only_if_the_token_has_accepted_it(tm
     roots.wipe()
 
 
+def test_an_accepted_pin_that_gets_no_answer_is_sent_only_twice(tmp_path, hsm, monkeypatch):
+    shorten_wait_for_the_pin(monkeypatch)
+    open_store(tmp_path, hsm.section).wipe()
+    hsm.hang()
+    with pytest.raises(RootStoreError, match="has not responded"):
+        open_store(tmp_path, hsm.section)
+    assert "does not send it again" in open_store(tmp_path, hsm.section).reason
+    hsm.recover()
+    assert "has not answered the PIN" in open_store(tmp_path, hsm.section).reason
+    hsm.section.secret_file.touch()
+    roots = open_store(tmp_path, hsm.section)
+    assert not roots.sealed
+    roots.wipe()
+
+
+async def test_a_pin_that_is_refused_with_a_generic_error_is_sent_once(tmp_path, hsm):
+    (hsm.folder / "generic").touch()
+    hsm.section.secret_file.write_bytes(b"wrong-pin")
+    roots = open_store(tmp_path, hsm.section)
+    for _ in range(3):
+        await roots.check_token()
+    assert "rejected the PIN" in roots.reason
+    assert count_logins(hsm) == 1
+    hsm.section.secret_file.write_bytes(softhsm.PIN)
+    await roots.check_token()
+    assert not roots.sealed
+    roots.wipe()
+
+
 def test_a_token_that_hangs_at_a_boot_gets_its_accepted_pin_again_at_the_next_start(tmp_path, hsm, monkeypatch):
     shorten_wait_for_the_pin(monkeypatch)
     open_store(tmp_path, hsm.section).wipe()
