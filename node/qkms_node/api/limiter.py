@@ -32,6 +32,10 @@ class Budget:
         self._of[principal] = own
         self.used += amount
 
+    def is_half_free(self, principal: str) -> bool:
+        """Whether half of the budget is free, and half of the principal's share."""
+        return self.used <= self._limit // 2 and self._of.get(principal, 0) <= self._share // 2
+
     def add(self, principal: str, amount: int) -> None:
         """Counts what is in use already, even beyond the limits; a negative amount gives it back."""
         self.used += amount

@@ -9,14 +9,17 @@ pipeline withholds unless the guard has allowed that action. `api.operations` ex
 """
 
 from collections.abc import AsyncGenerator
+from functools import partial
 from typing import Any
 
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, key_fields, key_settings, messages, paging
 from qkms_node.api.convert.header import Headers, mutation_request
+from qkms_node.api.limiter import Budget
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.api.repeats import Repeats, list_primaries
+from qkms_node.api.turns import SMALL_BYTES
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import Outcome
@@ -34,13 +37,14 @@ class KeyHandlers(Handlers):
     SERVICE = "KeyService"
 
     def __init__(
-        self, keys: Keys, watch: Watch, headers: Headers, repeats: Repeats, limits: LimitsSection
+        self, keys: Keys, watch: Watch, headers: Headers, repeats: Repeats, limits: LimitsSection, memory: Budget
     ) -> None:
         self._keys = keys
         self._watch = watch
         self._headers = headers
         self._repeats = repeats
         self._limits = limits
+        self._memory = memory
 
     @write("keys.create")
     async def CreateKey(self, caller: Caller, request: pb.CreateKeyRequest) -> pb.CreateKeyResponse:
@@ -221,8 +225,19 @@ class KeyHandlers(Handlers):
     async def WatchKeys(self, caller: Caller, request: pb.WatchKeysRequest) -> AsyncGenerator[Any]:
         # Serialized responses, which the server passes on as they are.
         key_id = fields.key_name("name", request.name) if request.name else ""
-        async for delivery in self._watch.watch(caller.principal, key_id, request.resume_token):
-            yield messages.encode_delivery(self._headers.make(self._watch.consistency), delivery)
+        principal = caller.principal
+        has_room = partial(self._memory.is_half_free, principal)  # the other half is for calls
+        async for delivery in self._watch.watch(principal, key_id, request.resume_token, has_room):
+            body = messages.encode_delivery(self._headers.make(self._watch.consistency), delivery)
+            # Until the client has read it, the node keeps the response and grpcio a copy.
+            held = 2 * len(body) if len(body) > SMALL_BYTES else 0
+            if held:
+                self._memory.take(principal, held)
+            try:
+                yield body
+            finally:
+                self._memory.add(principal, -held)
+            del body
 
     async def _change(
         self,

@@ -170,3 +170,41 @@ async def test_the_changes_of_other_keys_do_not_wake_a_watch(
         first, _ = await change(channel, "sleepy", 1)
         assert (await watch.read()).events[0].revision == first
         watch.cancel()
+
+
+@pytest.mark.slow
+async def test_watches_that_nobody_reads_stay_within_the_memory_of_their_principal(node, monkeypatch):
+    memory = node.node._listeners.api.pipeline.limiter.bytes
+    share = 1 << 20
+    monkeypatch.setattr(memory, "_share", share)
+    sizes = []
+    encode = messages.encode_delivery
+    monkeypatch.setattr(
+        messages, "encode_delivery", lambda *given: sizes.append(len(body := encode(*given))) or body
+    )
+    small = [("grpc.http2.lookahead_bytes", 1024), ("grpc.http2.bdp_probe", 0)]
+    secured = credentials(node.authority.issue(ALICE), node.authority.certificate_path)
+    async with grpc.aio.secure_channel(node.address, secured, options=small) as slow, node.channel() as channel:
+        await create_key(channel, "k" * 120)
+        revisions = await change(channel, "k" * 120, 100)
+        request = key_pb2.WatchKeysRequest(resume_token=watching.token(revisions[0] - 1))
+        unread = [key_pb2_grpc.KeyServiceStub(slow).WatchKeys(request) for _ in range(200)]
+
+        async def have_responses():
+            return len(sizes) >= len(unread)
+
+        await eventually(have_responses)
+        large = 2 * sum(size for size in sizes if size > 4_096)
+        assert 0 < memory.used <= large <= share * 0.6
+        assert await change(channel, "quiet", 1), "the principal's calls still fit"
+        found = []
+        while len(found) < len(revisions):
+            found += [event.revision for event in (await unread[-1].read()).events]
+        assert found[: len(revisions)] == revisions
+        for watch in unread:
+            watch.cancel()
+
+        async def is_free():
+            return memory.used == 0
+
+        await eventually(is_free)
