@@ -6,6 +6,7 @@ import re
 import subprocess
 from asyncio import to_thread
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import httpx
@@ -252,3 +253,20 @@ def test_sops_encrypts_files(run, faces, new_key_id, tmp_path):
     run(sops, "rotate", "-i", *moved, str(secrets))
     assert key not in secrets.read_text()
     assert json.loads(run(sops, "decrypt", str(secrets))) == {"password": "attack at dawn"}
+
+
+def test_the_guides_daily_job_renews_the_seals_token(faces, healthy, tmp_path):
+    [line] = re.findall(r"```crontab\n(?:\S+ ){5}vault (.*)\n```", PAGE.read_text())
+    token = healthy.operator.create_token(healthy.payments.principal, ttl=timedelta(days=30))
+    (tmp_path / "token").write_text(token.token)
+    for shown, real in (
+        ("/etc/vault.d/qkms-token", str(tmp_path / "token")),
+        ("https://10.0.0.1:8200", faces["vault"]["address"]),
+        ("/etc/vault.d/qkms-ca.pem", faces["vault"]["ca"]),
+    ):
+        line = line.replace(shown, real)
+    environment = QUIET | {"PATH": f"{Path(program('vault')).parent}:/usr/bin:/bin", "HOME": str(tmp_path)}
+    done = subprocess.run(["sh", "-c", line], capture_output=True, env=environment, check=True)
+    assert not done.stdout + done.stderr
+    [renewed] = [each for each in healthy.operator.list_tokens() if each.name == token.record.name]
+    assert renewed.expire_time > token.record.expire_time
