@@ -137,7 +137,10 @@ async def test_trimmed_key_keeps_its_settings_in_both_directions(vault, node):
     await vault("keys/old/config", min_decryption_version=3, min_encryption_version=4, deletion_allowed=True)
     await vault("keys/old/trim", min_available_version=2)
     shown = await vault("keys/old", "GET")
-    await node.vault("transit/restore", **await vault("backup/old", "GET"))
+    restored = await node.vault("transit/restore", **await vault("backup/old", "GET"))
+    assert "auto_rotate_period=2592000" in restored.json()["warnings"][0]
+    assert (await node.transit("keys/old", method="GET"))["auto_rotate_period"] == 0
+    await node.transit("keys/old/config", auto_rotate_period="2592000")
     await vault("restore/old", force=True, **await node.transit("backup/old", method="GET"))
     for ask in (node.transit, vault):
         again = await ask("keys/old", method="GET")

@@ -50,6 +50,7 @@ def import_vault_backup(
     # Vault makes a backup only of a key that has both, so they say nothing about the owner's wishes.
     bundle.exportable = bundle.allow_plaintext_backup = exportable
     bundle.allow_rotation = bundle.imported  # a move ends with a native version
+    bundle.ClearField("rotation_period")  # Vault may still rotate, and would use the same version numbers
     name = key_name(key)
     wrapping = yield from call(
         rules, pb.GetWrappingKeyRequest(name=name), pb.GetWrappingKeyResponse, timeout=timeout

@@ -111,7 +111,8 @@ class TransitTransferHandlers(Handlers):
         return await self._work.run(caller.principal, cost_ms, encode_backup, bundle), warnings
 
     @write("keys.import", name="KeyService/ImportKey")
-    async def restore(self, caller: Caller, request: RestoreRequest) -> None:
+    async def restore(self, caller: Caller, request: RestoreRequest) -> list[str]:
+        """Returns warnings."""
         self._imports.authorize_any(caller.principal)
         cost_ms = len(request.backup) / _BACKUP_BYTES_PER_MS
         try:
@@ -121,6 +122,13 @@ class TransitTransferHandlers(Handlers):
         name = request.name or bundle.key_id
         if ":" in name:
             raise InvalidField("name", "has a colon; the name of a key has letters, digits and . _ -")
+        warnings = []
+        is_from_vault = all(each.format == pb.VERSION_FORMAT_VAULT for each in bundle.versions)
+        if is_from_vault and (seconds := bundle.rotation_period.ToSeconds()):
+            bundle.ClearField("rotation_period")  # Vault may still rotate, and would use the same version numbers
+            warnings.append(
+                f"the key does not rotate; once nothing uses Vault's key, set auto_rotate_period={seconds}"
+            )
         await self._imports.import_key(
             build_bundled_key(caller, bundle, join_key_id(request.mount, name), new_id(), self._limits),
             bundles.read_versions(bundle),
@@ -129,6 +137,7 @@ class TransitTransferHandlers(Handlers):
             min_encrypt=bundle.min_encrypt_version,
             grace_ms=self._limits.default_destroy_grace_ms,
         )
+        return warnings
 
     @read("keys.import", name="KeyService/GetWrappingKey")
     async def get_wrapping_key(self, caller: Caller, request: None) -> str:

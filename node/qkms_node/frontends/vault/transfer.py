@@ -41,8 +41,7 @@ async def restore(call: VaultRequest) -> Envelope:
         raise InvalidField("backup", "must be supplied")
     request = RestoreRequest(call.mount, name, backup, fields.flag(call.body, "force"))
     with _as_server_error(KEY_EXISTS="the key already exists, or did; restore under another name, or with force"):
-        await call.call(call.api.transit_transfer.restore, request)
-    return Envelope()
+        return Envelope(warnings=await call.call(call.api.transit_transfer.restore, request))
 
 
 async def read_wrapping_key(call: VaultRequest) -> Envelope:

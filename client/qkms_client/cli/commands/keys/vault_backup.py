@@ -41,5 +41,10 @@ def import_backup(settings: Settings, key: str, source: str, *, exportable: bool
         click.echo(f"Unlike in Vault, where it lacks allow_rotation, {key_id} can be rotated.", err=True)
     if done.key.rotation_period:
         warn(f"{key_id} rotates automatically; turn that off in Vault, or both will use the same version numbers")
+    elif seconds := theirs.rotation_period.ToSeconds():
+        command = f"qkms keys update {key_id} --rotation-period {seconds}s"
+        click.echo(
+            f"Unlike in Vault, {key_id} does not rotate. Once nothing uses Vault's key: {command}", err=True
+        )
     if done.key.primary_version == last:
         click.echo(f"Once nothing uses Vault's key, add a native version: qkms keys rotate {key_id}", err=True)
