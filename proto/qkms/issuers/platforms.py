@@ -45,6 +45,7 @@ def list_problems(issuer: Terms, *, is_new: bool = False) -> Iterator[str]:
             yield Text(statement, f"give {' '.join(f'--claim {pair}' for pair in pairs)}{place}")
             continue
         options = [*(f"--remove-claim {name}" for name in dropped), *(f"--add-claim {pair}" for pair in pairs)]
+        options += ["--yes"] if problem.replaces else []  # another claim looks like a wider one
         command = f"qkms issuer update {issuer.issuer_id} {' '.join(options)} --revoke-logins"
         yield Text(statement, f"run `{command}`", message=f"{statement}; run: {command}")
 

@@ -214,8 +214,8 @@ def test_the_command_line_manages_access(server: MemoryServer, tmp_path: Path, n
     assert qkms("policy", "create", name, "--file", str(rules)).exit_code == 0
     shown = json.loads(qkms("policy", "get", name, "--json").output)
     assert [(r["allow"], r["keys"]) for r in shown["rules"]] == [(True, ["pay.*"]), (False, ["*"])]
-    assert qkms("policy", "update", name, "--allow", "crypto.*", "--etag", '"1"').exit_code == 3
-    assert qkms("policy", "update", name, "--allow", "crypto.*", "--key", name).exit_code == 0
+    assert qkms("policy", "update", name, "--allow", "crypto.*", "--yes", "--etag", '"1"').exit_code == 3
+    assert qkms("policy", "update", name, "--allow", "crypto.*", "--key", name, "--yes").exit_code == 0
     assert qkms("role", "create", name, "--principal", REPORT, "--policy", name).exit_code == 0
     assert REPORT in qkms("role", "list").output
     told = qkms("policy", "explain", REPORT, "crypto.encrypt", name)
@@ -225,13 +225,13 @@ def test_the_command_line_manages_access(server: MemoryServer, tmp_path: Path, n
     )
     assert qkms("policy", "explain", REPORT, "keys.destroy", name).exit_code == 3
     assert qkms("policy", "delete", name).exit_code == 3
-    assert qkms("role", "update", name, "--principal", PAYMENTS, "--policy", name).exit_code == 0
+    assert qkms("role", "update", name, "--principal", PAYMENTS, "--policy", name, "--yes").exit_code == 0
     assert qkms("role", "get", name).exit_code == 0
     assert qkms("role", "delete", name).exit_code == 0
     assert qkms("policy", "delete", name).exit_code == 0
     assert qkms("tenant", "create", name, "--max-keys", "3").exit_code == 0
     assert "0 of 3" in qkms("tenant", "list").output
-    assert qkms("tenant", "update", name, "--max-keys", "4").exit_code == 0
+    assert qkms("tenant", "update", name, "--max-keys", "4", "--yes").exit_code == 0
     assert qkms("tenant", "get", name, "--json").exit_code == 0
     assert qkms("tenant", "delete", name).exit_code == 0
     lent = qkms("grant", "create", REPORT, "--action", "keys.get", "--key", name, "--ttl", "60", "--json")

@@ -195,7 +195,7 @@ async def test_an_added_claim_keeps_strangers_out(operator):
 async def test_the_warnings_correct_an_unsafe_issuer(operator, issuer_id, keys, list_jobs, claims):
     create, role = read_recipe(f"issuer create {issuer_id}")
     create = re.sub(r"--claim \S+", "", create) + "".join(f" --claim {each}" for each in claims.split())
-    warnings = await operator.type([create, role], keys)
+    warnings = await operator.type([f"{create} --yes", role], keys)
     assert warnings == await operator.type(["qkms issuer list"])
     assert warnings == await operator.type([f"qkms issuer update {issuer_id} --ttl 5m"])
     await operator.type(re.findall(r"run: (.*)", warnings.replace("YOUR_ID", "4711")))

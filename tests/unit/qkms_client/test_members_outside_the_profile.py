@@ -78,6 +78,11 @@ async def test_an_unreachable_member_fails_a_command_only_if_the_profile_has_it(
     if "retire" in words:  # its log may have calls for the version
         assert (done.exit_code, "node-3" in done.stderr, cluster.total(method)) == (4, True, 0), done.output
         return
+    if "seal" in words:
+        assert done.exit_code == 4
+        assert "node-3 MAY STILL SERVE KEYS" in done.stderr
+        assert cluster.total(method) == 2
+        return
     assert done.exit_code == (4 if in_profile else 0), done.output
     assert ("qkms: warning: node-3 " in done.stderr) is not in_profile
     if in_profile:
@@ -92,8 +97,8 @@ async def test_all_names_the_members_that_a_pinned_profile_leaves_out(cluster, c
     path = write_profile(replace(cluster.profile(), endpoints=endpoints), tmp_path / "profile.toml")
     path.write_text("pin_endpoints = true\n" + path.read_text())
     done = await asyncio.to_thread(CliRunner().invoke, main, ["--profile", str(path), command, "--all"])
-    assert done.exit_code == 0, done.output
-    [line] = [line for line in done.stderr.splitlines() if "pin_endpoints" in line]
+    assert done.exit_code == (4 if command == "seal" else 0), done.output
+    [line] = [line for line in done.output.splitlines() if "pin_endpoints" in line]
     assert "node-3 " in line
     assert cluster.total(f"ClusterService/{command.title()}") == 2
 

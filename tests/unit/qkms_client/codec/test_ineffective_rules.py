@@ -120,7 +120,11 @@ def test_nothing_in_a_file_is_dropped(qkms, name, text, advice):
     [
         ("policy create {} --file a --file b", 2, "only once"),
         ("policy create {} --allow keys.get --allow crypto.random --key a", 0, "'crypto.random' matches nothing"),
-        ("policy create {} --allow crypto.* --key a --deny crypto.sign --key b", 0, "applies to both"),
+        (
+            "policy create {} --allow crypto.* --key a --deny crypto.sign --key b",
+            2,
+            "to which of them each --key belongs",
+        ),
         ("policy create {} --allow crypto.* --context-key tenant=a", 0, "is one context key"),
         ("policy create {} --allow crypto.* --allow sessions.* --own-keys", 0, "nothing on own keys"),
         ("policy create {} --deny crypto.* --own-keys", 2, "--own-keys needs --allow"),

@@ -81,13 +81,14 @@ async def test_repeated_move_raises_the_minimums_and_never_lowers_them(node):
     await post(node, "decrypt/orders", 400, ciphertext=encrypt(1, b"retired"))
 
 
-async def test_a_caller_that_may_not_update_imports_with_a_warning(node, caplog):
+async def test_a_caller_that_may_not_update_learns_that_retired_versions_stay_usable(node):
     await node.admin.import_vault_backup("orders", make_backup(2))
     await node.admin.create_policy("no-updates", [access.Rule(("keys.update",), allow=False)])
     await node.admin.create_role("no-updates", principals=[ALICE.uri], policies=["no-updates"])
-    done = await node.admin.import_vault_backup("orders", make_backup(3, min_decryption_version=3))
-    assert (done.key.primary_version, done.key.min_decrypt_version, done.raised_minimum) == (3, 1, False)
-    assert "keeps lower minimum versions" in caplog.text
+    with pytest.raises(errors.PermissionDenied, match="retired versions are still usable"):
+        await node.admin.import_vault_backup("orders", make_backup(3, min_decryption_version=3))
+    key = await node.admin.get_key("orders")
+    assert (key.primary_version, key.min_decrypt_version) == (3, 1)
 
 
 async def test_a_forked_key_is_repaired_as_the_guide_says(node):
