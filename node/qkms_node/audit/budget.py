@@ -37,6 +37,11 @@ class Usage:
     disk_bytes: int
     free_bytes: int
 
+    @property
+    def size(self) -> int:
+        """The bytes of all files."""
+        return _add(self.calls) + _add(self.mutations)
+
 
 @dataclass(frozen=True)
 class Surplus:
@@ -60,7 +65,7 @@ def measure_room(usage: Usage, reserve: float = 1.0) -> int:
 
     `reserve` is the fraction of the disk's reserve that has to stay free.
     """
-    available = _add(usage.calls) + _add(usage.mutations) + usage.free_bytes
+    available = usage.size + usage.free_bytes
     return available - int(min(RESERVE_BYTES, usage.disk_bytes // 2) * reserve)
 
 

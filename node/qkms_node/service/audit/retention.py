@@ -1,5 +1,7 @@
 """Keeps a node's audit files within `audit.max_bytes`. Without a budget, it only warns before the disk is full.
 
+With an archive, the budget only moves files there early, and files are deleted only if the disk is nearly full.
+
 It also has each closed file summarized for queries.
 """
 
@@ -42,7 +44,7 @@ log = structlog.get_logger(__name__)
 PERIOD_S = 10.0
 WARN_DAYS = 30
 ARCHIVE_FILL = 0.75
-"""Above this share of the budget, files are archived early, so that the budget need not delete them."""
+"""Above this share of the budget, files are archived early."""
 
 
 class Retention:
@@ -151,14 +153,20 @@ class Retention:
         usage = self._measure()
         keep_s = section.min_keep_days * DAY_S
         before_s = min(time.time(), self._ledger_s()) - keep_s if keep_s else math.inf
-        surplus = select_deletions(usage, section.max_bytes, before_s, time.time())
+        if section.archive_dir is None:
+            surplus = select_deletions(usage, section.max_bytes, before_s, time.time())
+        elif usage.size > measure_room(usage):
+            surplus = select_deletions(usage, usage.disk_bytes, before_s, time.time())
+        else:  # the files wait for the archive, which may be unmounted
+            surplus = Surplus([], [], 0)
         for stem, files in ((MUTATIONS, surplus.mutations), (CALLS, surplus.calls)):
             for file in files:
                 self._delete(stem, file)
         self._record()
         self._calls.full = self._describe_lack(usage, surplus)
         room = max(0, measure_room(usage))
-        self._shortage = describe_shortage(room) if self._deleted and room < section.max_bytes else ""
+        is_short = room < section.max_bytes or (section.archive_dir is not None and usage.size > section.max_bytes)
+        self._shortage = describe_shortage(room) if self._deleted and is_short else ""
 
     def _delete(self, stem: str, file: File) -> None:
         """Deletes an audit file, after recording the deletion in the log of calls.

@@ -295,3 +295,19 @@ async def test_a_node_summarizes_its_files_and_a_verification_corrects_a_false_s
         )
         assert len(found.records) == 500
         assert (shown[0][0], 500 <= shown[0][1] <= shown[0][2]) == ("node-1", True)
+
+
+def test_files_that_wait_for_the_archive_stay_while_the_disk_has_room(tmp_path, monkeypatch):
+    calls, retention = start(tmp_path / "audit", max_bytes=MIB, archive_dir=tmp_path / "unmounted")
+    fill(calls, 20)
+    disk = shutil.disk_usage(tmp_path)._replace(total=100 * 1024 * MIB, free=70 * 1024 * MIB)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
+    monkeypatch.setattr("qkms_node.audit.budget.FOLLOWER_S", 0)
+    retention.step()
+    assert retention.get_stats().deleted == 0
+    assert not retention.list_warnings()
+    disk = disk._replace(free=319 * MIB)
+    retention.step()
+    assert retention.get_stats().deleted
+    assert [report.code for report in retention.list_warnings()] == ["audit-shortened"]
+    assert verify(tmp_path / "audit", calls).intact
