@@ -257,7 +257,7 @@ def test_sops_encrypts_files(run, faces, new_key_id, tmp_path):
 
 def test_the_guides_daily_job_renews_the_seals_token(faces, healthy, tmp_path):
     [line] = re.findall(r"```crontab\n(?:\S+ ){5}vault (.*)\n```", PAGE.read_text())
-    token = healthy.operator.create_token(healthy.payments.principal, ttl=timedelta(days=30))
+    token = healthy.operator.create_token(healthy.payments.principal, ttl=timedelta(seconds=patient(30)))
     (tmp_path / "token").write_text(token.token)
     for shown, real in (
         ("/etc/vault.d/qkms-token", str(tmp_path / "token")),
@@ -266,7 +266,13 @@ def test_the_guides_daily_job_renews_the_seals_token(faces, healthy, tmp_path):
     ):
         line = line.replace(shown, real)
     environment = QUIET | {"PATH": f"{Path(program('vault')).parent}:/usr/bin:/bin", "HOME": str(tmp_path)}
-    done = subprocess.run(["sh", "-c", line], capture_output=True, env=environment, check=True)
-    assert not done.stdout + done.stderr
-    [renewed] = [each for each in healthy.operator.list_tokens() if each.name == token.record.name]
-    assert renewed.expire_time > token.record.expire_time
+
+    def renew():
+        """A renewal right after the last one changes nothing."""
+        done = subprocess.run(["sh", "-c", line], capture_output=True, env=environment, check=True)
+        assert not done.stdout + done.stderr
+        [found] = [each for each in healthy.operator.list_tokens() if each.name == token.record.name]
+        if found.expire_time <= token.record.expire_time:
+            raise NotYet("it ends as before")
+
+    wait_for("a later end of the token", renew, 30)

@@ -58,11 +58,11 @@ class FileOrder:
 def _list_newer_neighbours(paths: Iterable[str], since_ns: int) -> Iterator[str]:
     for folder in {Path(os.path.realpath(path)).parent for path in paths}:
         with suppress(OSError), os.scandir(folder) as entries:  # a folder may be writable without being readable
-            for entry in entries:
+            for dir_entry in entries:
                 with suppress(OSError):
-                    is_newer = entry.is_file(follow_symlinks=False) and entry.stat().st_mtime_ns > since_ns
-                    if is_newer and not TEMPORARY.fullmatch(entry.name) and is_sealed(entry.path):
-                        yield entry.path
+                    is_newer = dir_entry.is_file(follow_symlinks=False) and dir_entry.stat().st_mtime_ns > since_ns
+                    if is_newer and not TEMPORARY.fullmatch(dir_entry.name) and is_sealed(dir_entry.path):
+                        yield dir_entry.path
 
 
 def _read_times(paths: Iterable[str]) -> dict[str, int]:
