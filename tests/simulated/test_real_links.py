@@ -284,7 +284,7 @@ async def test_a_fraction_that_is_read_as_a_percentage_is_reported(sim):
     assert "qber_unit" in (await list_findings(sim, "node-1"))["qber-implausible"]
 
 
-@simulated(sites=PAIR, ready=False, qkd=QkdPlan(look_alike=True), configure=change("qkd", allow_shared_kme=False))
+@simulated(sites=PAIR, ready=False, qkd=QkdPlan(look_alike=True))
 async def test_one_kme_at_both_ends_of_a_declared_link_seeds_no_root(sim):
     await asyncio.sleep(2 * NOTICE_S)
     assert not sim.truth.roots
@@ -292,7 +292,7 @@ async def test_one_kme_at_both_ends_of_a_declared_link_seeds_no_root(sim):
 
 
 def forbid_at_the_second_node(config):
-    return change("qkd", allow_shared_kme=False)(config) if config.node.id == "node-2" else config
+    return change("qkd", allow_shared_kme=config.node.id != "node-2")(config)
 
 
 @simulated(sites=PAIR, configure=lambda config: use_one_url(forbid_at_the_second_node(config)))
@@ -316,14 +316,14 @@ async def test_one_server_that_shows_each_end_another_id_is_a_finding(sim):
     assert "shared-kme" in await list_findings(sim, "node-1")
 
 
-@pytest.mark.parametrize("allowed", [None, True, False])
+@pytest.mark.parametrize("allowed", [True, False])
 def test_one_kme_at_both_ends_is_a_finding_unless_it_is_allowed(allowed):
     plan = QkdPlan(look_alike=True, secret_bps=1)  # no key, since the invariants know that the KMEs lie
 
     @simulated(sites=PAIR, ready=False, qkd=plan, configure=change("qkd", allow_shared_kme=allowed))
     async def run(sim):
         await asyncio.sleep(NOTICE_S)
-        assert ("shared-kme" in await list_findings(sim, "node-1")) is (allowed is not True)
-        assert ("KEY_NOT_QUANTUM" in (await read_link(sim, "node-1", "node-2")).error) is (allowed is False)
+        assert ("shared-kme" in await list_findings(sim, "node-1")) is not allowed
+        assert ("KEY_NOT_QUANTUM" in (await read_link(sim, "node-1", "node-2")).error) is not allowed
 
     run()

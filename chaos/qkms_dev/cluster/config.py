@@ -54,7 +54,7 @@ def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Ta
             "dial": {other: network.raft(node, other) for other in layout.nodes if other != node},
         },
         "rpc": {"listen": f"{host}:{ports.rpc}"},
-        "tls": tls.table() | ({"refuse_weak_certificates": True} if _refuses_weak(layout, node) else {}),
+        "tls": tls.table(),
         "seal": {"mode": "keyfile", "key_file": str(home / "seal.key")},
         "access": {
             "admin": [OPERATOR_IDENTITY.uri],
@@ -95,17 +95,6 @@ def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Ta
     if node in signing_nodes(layout):
         table["ca"] = {"key_file": str(home / "ca.key"), "passphrase_file": str(home / "ca.passphrase")}
     return table
-
-
-def _refuses_weak(layout: Layout, node: str) -> bool:
-    """Returns the value for `tls.refuse_weak_certificates`: True, unless the node's existing file lacks it.
-
-    So a cluster that an earlier release has created goes on accepting weak certificates.
-    """
-    try:
-        return bool(tomllib.loads(layout.config(node).read_text())["tls"].get("refuse_weak_certificates"))
-    except (OSError, KeyError, ValueError):
-        return True
 
 
 def _cluster_table(layout: Layout, network: Network) -> Table:

@@ -150,9 +150,8 @@ class QkdSection(SourceFields, frozen=True):
     """Keys of a link with a higher QBER are refused."""
     allow_relays: bool = False
     """Whether keys that trusted relays have seen may be used."""
-    allow_shared_kme: bool | None = None
-    """Whether a declared link seeds roots although the same KME answers at both ends.
-    `init` writes false. Without this field it does, and `qkms status` warns."""
+    allow_shared_kme: bool = False
+    """Whether a declared link seeds roots although the same KME answers at both ends."""
     check_erasure: bool = True
     """Whether a node with fresh keys asks its KME once a day for a key that it has collected, to prove that the
     KME erases them. Turn it off for a device that treats such a request as an attack. A restarted node then also

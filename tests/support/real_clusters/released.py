@@ -44,12 +44,7 @@ def _install_into(folder: Path, commit: str) -> None:
 
 
 def command_of(python: Path, process: Process) -> tuple[str, ...]:
-    """The command that runs the released program for this member, with the same configuration.
-
-    Removes from it what only new clusters have.
-    """
-    config = Path(process.command[process.command.index("--config") + 1])
-    config.write_text(config.read_text().replace("refuse_weak_certificates = true\n", ""))
+    """The command that runs the released program for this member, with the same configuration."""
     return (str(python), *process.command[process.command.index("-m") :])
 
 

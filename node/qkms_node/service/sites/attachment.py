@@ -41,7 +41,7 @@ class Attachment:
         uses_kmes = config.qkd is not None and self._configured is not RootPolicy.PQC_ONLY
         self._sources = config.qkd.sources if config.qkd and uses_kmes else ()
         self._kmes = {kme.kme_id: _digest_address(kme.kme_id, kme) for kme in self._sources}
-        self._allow_shared_kme = config.qkd.allow_shared_kme if config.qkd else None
+        self._allow_shared_kme = config.qkd is not None and config.qkd.allow_shared_kme
         self._raft_needs_keys = config.raft.link_keys == "require_qkd"
         self._members = members
         self._store = store
@@ -119,15 +119,14 @@ class Attachment:
         if is_recorded and not is_witness:
             reports += report_all("root-policy", *self._compare_policies(topology))
             reports += report_all("sites-differ", *self._find_missing_kmes(topology))
-        if self._allow_shared_kme is not True:
+        if not self._allow_shared_kme:
             reports += self._list_shared_kmes()
         return reports
 
     def _list_shared_kmes(self) -> Iterator[Report]:
-        effect = "are not used for the root" if self._allow_shared_kme is False else "still count as QKD keys"
         for peer in sorted(self._links.peers):
             if self._links.list_shared_kmes(peer):
-                text = f"one KME answers at both ends, so its keys cross no QKD link, and {effect}"
+                text = "one KME answers at both ends, so its keys cross no QKD link, and are not used for the root"
                 yield report_link("shared-kme", name_link(self._node_id, peer), text)
 
     def _find_terms(self, topology: Topology, peer: str, is_strict: bool) -> LinkTerms | None:
@@ -141,7 +140,7 @@ class Attachment:
             return LinkTerms(None, peer_kmes, topology.is_joined_by_detour(self._node_id, peer), other_kmes)
         links = topology.find_declared_links(self._node_id, peer)
         declared = {kme: link.relays for kme, link in links.items() if kme in self._kmes}
-        is_allowed = self._allow_shared_kme is not False
+        is_allowed = self._allow_shared_kme
         same_url = self._list_at_own_urls(attachment) if attachment else frozenset()
         return LinkTerms(declared, peer_kmes, allow_shared_kme=is_allowed, same_url=same_url) if declared else None
 

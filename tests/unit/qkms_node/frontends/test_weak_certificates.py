@@ -14,12 +14,10 @@ from qkms.pki.development import DevelopmentPki
 from qkms.tls import Chain
 from qkms_client import AsyncClient, CertificateSelector
 from qkms_node.access import weak_certificates
-from qkms_node.config.inheritance import select_inherited
 from qkms_node.config.node import load
 from qkms_node.config.sections import TlsSection
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
-from real_clusters.dev_layout import write_layout
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -53,8 +51,8 @@ async def test_weak_certificates_are_refused_or_reported(tmp_path, monkeypatch, 
     root, clients = made
     with DevelopmentPki(tmp_path / "pki").certificate_path.open("ab") as trusted:
         trusted.write(root.read_bytes())
-    if refuses:
-        monkeypatch.setattr(local_node, "TlsSection", partial(TlsSection, refuse_weak_certificates=True))
+    if not refuses:
+        monkeypatch.setattr(local_node, "TlsSection", partial(TlsSection, refuse_weak_certificates=False))
     async with local_node.local_node(tmp_path) as node, AsyncClient(node.profile()) as admin:
         await node.node.wait_root()
         for weakness, pair in clients.items():
@@ -80,21 +78,15 @@ def test_warning_ends_a_day_after_the_last_call(tmp_path, monkeypatch):
     assert "that of a is signed with SHA-1" in weak.list_warnings(lambda _: False)[0]
 
 
-def test_new_cluster_refuses_them_and_passes_that_on_to_nodes_that_join(tmp_path):
+def test_new_cluster_refuses_them(tmp_path):
     bootstrap_cluster(tmp_path / "new", ClusterSpec("example", [InitialNode("node-1", "127.0.0.1")], "example"))
-    assert select_inherited(load(tmp_path / "new/node-1/node.toml"))["tls"] == {"refuse_weak_certificates": True}
+    assert load(tmp_path / "new/node-1/node.toml").tls.refuse_weak_certificates
 
 
-@pytest.mark.parametrize("tls", [{"refuse_weak_certificates": True}, {}])
+@pytest.mark.parametrize("tls", [{"refuse_weak_certificates": False}, {}])
 def test_joining_node_follows_its_cluster(render, tls):
     config, _ = render({"seal": {"mode": "peers"}, "tls": tls}, sent={"replaces": ""})
-    assert config.tls.refuse_weak_certificates == bool(tls)
-
-
-def test_development_cluster_refuses_them_unless_an_earlier_release_made_it(tmp_path):
-    for overrides, refuses in (({}, True), ({}, True), ({"refuse_weak_certificates": None}, False), ({}, False)):
-        layout = write_layout(tmp_path, {"node": {"tls": overrides}})
-        assert load(layout.config("node-1")).tls.refuse_weak_certificates == refuses
+    assert config.tls.refuse_weak_certificates == (not tls)
 
 
 def test_only_the_most_recent_weak_certificates_are_remembered(made, monkeypatch):
