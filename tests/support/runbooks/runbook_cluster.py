@@ -25,6 +25,8 @@ class RunbookCluster:
     def __init__(self, shell, cleanup):
         self.shell = shell
         self.folder = shell.folder
+        self.program = "qkms-node"
+        """What `start` runs; a full path selects another release."""
         self._cleanup = cleanup
 
     def deploy(self, prepare):
@@ -40,7 +42,7 @@ class RunbookCluster:
 
     def start(self, node, parent="example"):
         """Starts the node whose folder is `parent/node`."""
-        self.shell.run("qkms-node serve --config node.toml", f"{parent}/{node}")
+        self.shell.run(f"{self.program} serve --config node.toml", f"{parent}/{node}")
 
     def kill(self, node, parent="example"):
         self.shell.servers.pop(f"{parent}/{node}").kill()

@@ -88,7 +88,7 @@ class Shell:
         for line in split_commands(self.localize(block)):
             if exported := re.match(r"export (\w+)=(\S+)", line):
                 self._environment[exported[1]] = self._run(f"echo -n {exported[2]}", at, "", 0)
-            elif re.match(r"qkms-\w+ (serve|rehearse) ", line):
+            elif re.match(r"(/\S+/)?qkms-\w+ (serve|rehearse) ", line):
                 self._serve(line, at)
             else:
                 output += self._run(line, at, typed, status)
