@@ -41,7 +41,8 @@ async def restore(call: VaultRequest) -> Envelope:
         raise InvalidField("backup", "must be supplied")
     request = RestoreRequest(call.mount, name, backup, fields.flag(call.body, "force"))
     with _as_server_error(KEY_EXISTS="the key already exists, or did; restore under another name, or with force"):
-        return Envelope(warnings=await call.call(call.api.transit_transfer.restore, request))
+        warnings = await call.call(call.api.transit_transfer.restore, request)
+    return Envelope(warnings=warnings)
 
 
 async def read_wrapping_key(call: VaultRequest) -> Envelope:

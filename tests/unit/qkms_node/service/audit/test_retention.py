@@ -309,5 +309,5 @@ def test_files_that_wait_for_the_archive_stay_while_the_disk_has_room(tmp_path, 
     disk = disk._replace(free=319 * MIB)
     retention.step()
     assert retention.get_stats().deleted
-    assert [report.code for report in retention.list_warnings()] == ["audit-shortened"]
-    assert verify(tmp_path / "audit", calls).intact
+    assert [report.kind.code for report in retention.list_warnings()] == ["audit-shortened"]
+    assert verify(tmp_path / "audit", calls).problem == ""
