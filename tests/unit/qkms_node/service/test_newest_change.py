@@ -12,7 +12,7 @@ from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.config.backup import BackupSection
 from qkms_node.ledger.state import Refusal
-from qkms_node.service.backups import newest_change
+from qkms_node.service import newest_change
 from qkms_node.service.cluster.bootstrap_mark import explain_no_bootstrap
 from qkms_node.service.cluster.failover import explain_newer_backups
 from qkms_node.service.folder_identity import FolderIdentity
