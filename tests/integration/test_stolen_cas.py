@@ -1,6 +1,7 @@
 """The runbooks of docs/operate/certificates.md lock out forged certificates, while honest services carry on."""
 
 import shutil
+import time
 import tomllib
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -145,6 +146,21 @@ def test_the_files_of_a_removed_node_issue_nothing_while_its_renewals_and_logins
         require_refused(replace(forged, endpoints={node: forged.endpoints[node] for node in NODES[1:]}))
         cluster.require_watched(service)
         assert service.errors == []
+
+
+def test_a_node_that_continues_alone_refuses_what_the_lost_nodes_files_issue(tmp_path):
+    with open_runbook_cluster(tmp_path) as cluster:
+        cluster.shell.run("qkms cert renew\nqkms --profile shop/profile.toml cert renew")
+        service = cluster.attach()
+        note_theft(cluster)
+        time.sleep(patient(2))  # Nodes report their renewals every second.
+        for node in NODES:
+            cluster.kill(node)
+        cluster.shell.run("qkms-node continue-alone --config example/node-3/node.toml --yes")
+        cluster.start("node-3")
+        cluster.require_watched(service, in_new_history=True)
+        forged = forge(cluster, "forged")
+        require_refused(replace(forged, endpoints={"node-3": forged.endpoints["node-3"]}))
 
 
 def test_a_stolen_key_of_a_root_that_the_last_release_gave_to_nodes(tmp_path, old):
