@@ -140,6 +140,12 @@ class BackupSite:
             changes = state.changes
         await until(lambda: not changes.rows and self.read_metric("qkms_backup_unwritten_seconds") == 0)
 
+    def collect_cas(self):
+        """Returns a file with the CAs of all nodes that have run here."""
+        bundle = self.home / "cas.pem"
+        bundle.write_bytes(b"".join(path.read_bytes() for path in self.home.glob("*/pki/ca.pem")))
+        return bundle
+
     async def run_command(self, node, *words):
         """Runs `qkms backup` with two shares, in another process, because the node logs to this one's stdout."""
         known = node.profile()

@@ -39,8 +39,8 @@ async def create(site, *names):
         await site.wait_until_written()
 
 
-def check(folder, *options):
-    words = ["backup", "check", str(folder), *options]
+def check(site, *options, path=None):
+    words = ["backup", "check", str(path or site.folder), "--ca", str(site.collect_cas()), *options]
     return CliRunner().invoke(main, words, env={"QKMS_PROFILE": "", "HOME": "/none"})
 
 
@@ -93,7 +93,7 @@ async def test_what_continue_alone_gave_up_is_shown_warned_of_and_recovered(site
         assert added == ["keys/only-old/versions/1", "keys/payments/versions/2"]
         await kms.enable_version("payments", 2)
         assert (await kms.decrypt("payments", lost)).plaintext == b"lost"
-    assert "by continue-alone; forked from history 0 at revision" in check(site.folder).stdout
+    assert "by continue-alone; forked from history 0 at revision" in check(site).stdout
 
 
 async def erase(kms, name, *, is_active=True):
@@ -238,7 +238,7 @@ async def test_a_rehearsal_is_told_from_a_restore_even_if_production_is_idle(sit
     [alive] = set(site.list()) - before
     with pytest.raises(click.UsageError, match=f"{alive.name}.* 1 key.*{rehearsed.name}.* 2 keys"):
         choose_backup(site.folder, None)
-    assert "a restore will ask which" in check(site.folder).stderr
+    assert "a restore will ask which" in check(site).stderr
 
 
 async def test_the_backup_that_reaches_furthest_is_chosen(site):
@@ -256,7 +256,7 @@ async def test_the_backup_that_reaches_furthest_is_chosen(site):
     for size in (len(whole) - 100, 20):
         newest.write_bytes(whole[:size])
         assert choose_backup(site.folder, None) == first
-        assert f"restore from: {first}" in check(site.folder).stdout
+        assert f"restore from: {first}" in check(site).stdout
     newest.write_bytes(whole[:-100])
     signature = locate_signature(newest).rename(site.home / "not yet copied")
     assert choose_backup(site.folder, None) == first
@@ -267,27 +267,27 @@ async def test_the_backup_that_reaches_furthest_is_chosen(site):
 
 
 async def test_check_fails_whenever_a_restore_would_lack_changes_or_is_old(site):
-    site.clock.ahead_s = -7_200
+    site.clock.ahead_s = -240  # the certificate must have been valid then
     async with site.run():
         first = await site.start()
         await create(site, "a", "b", "c")
-    assert [check(site.folder, "--max-age", age).exit_code for age in ("1h", "0.001s")] == [0, UNTRUSTED]
-    assert [check(first, "--max-age", age).exit_code for age in ("3h", "1h")] == [0, UNTRUSTED]
+    assert [check(site, "--max-age", age).exit_code for age in ("3m", "0.001s")] == [0, UNTRUSTED]
+    assert [check(site, "--max-age", age, path=first).exit_code for age in ("1h", "3m")] == [0, UNTRUSTED]
     paths = [path for path in sorted(site.list_segments()) if read_segment(path).last.key_count]
     for path in (paths[0], paths[-1]):
         whole = path.read_bytes()
         offsets = 0, 200, len(read_segment(path).preamble) + 9, len(whole) - 20, len(whole) - 1
         for damaged in (whole[:-1], *(whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in offsets)):
             path.write_bytes(damaged)
-            checked = check(site.folder)
+            checked = check(site)
             assert (checked.exit_code, path.name in checked.stderr) == (UNTRUSTED, True)
         path.write_bytes(whole)
     whole = paths[0].read_bytes()
     paths[0].unlink()
-    assert check(site.folder).exit_code == UNTRUSTED
+    assert check(site).exit_code == UNTRUSTED
     paths[0].with_name(paths[0].name.replace("@node-1@", "@node-2@")).write_bytes(whole)
     paths[0].write_bytes(whole[:-20] + bytes(20 - 8) + whole[-8:])
-    checked = check(site.folder)
+    checked = check(site)
     assert (checked.exit_code, "is damaged" in checked.stderr) == (0, True), "another node has the frame"
     assert take_inventory(site.folder).histories[0].reaches[0].key_count == 3
 

@@ -203,15 +203,16 @@ async def test_unreadable_or_missing_segments_fail_and_a_link_hides_no_signature
         await begin(site)
         await site.wait_until_copied(b"policies/ban")
     (site.folder / "lost+found").mkdir(mode=0)
-    assert run_without_privileges("check", site.folder).returncode == 0
+    check = "check", "--ca", site.collect_cas()
+    assert run_without_privileges(*check, site.folder).returncode == 0
     (segments := site.folder / "segments").chmod(0o600)
-    for command in ("check", "restore"):
-        done = run_without_privileges(command, site.folder)
+    for command in (check, ["restore"]):
+        done = run_without_privileges(*command, site.folder)
         assert done.returncode
         assert "Permission denied; run this as the node's user" in done.stderr
     segments.chmod(0o700)
     shutil.rmtree(segments)
-    done = run_without_privileges("check", site.folder)
+    done = run_without_privileges(*check, site.folder)
     assert (done.returncode, "`audit` shows later changes" in done.stderr) == (UNTRUSTED, True)
 
     (link := site.home / "latest.backup").symlink_to(site.list()[0])
