@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from rich.console import Console
 
 from qkms.pki.authority import Subject, certificate_request
-from qkms_client.cli.failure import DONE, REFUSED, UNAVAILABLE, USAGE
+from qkms_client.cli.failure import DONE, REFUSED, SOME_FAILED, UNAVAILABLE, USAGE
 from qkms_client.errors import KeyExists
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
@@ -108,6 +108,9 @@ ENDS = {
     "qkms backup restore": (REFUSED, "CLUSTER_NOT_EMPTY"),
     "qkms decrypt-file dump.sql.age --out": (DONE, ""),
     "qkms decrypt-file dump.sql.age": (USAGE, "dump.sql already exists"),
+    # This checkout consists of links. test_client_guides.py runs both commands in a plain folder.
+    "qkms inspect-file .": (SOME_FAILED, "examples: FILE_ERROR: a symbolic link"),
+    "qkms rewrap-file backups .": (SOME_FAILED, "1 rewrapped"),
     "qkms keys activate orders": (REFUSED, "ACTIVATION_TOO_EARLY"),
     "qkms-node accept-loss": (1, "To accept the loss, run this again with --yes"),
     "qkms-node continue-alone": (1, "in use by another process"),
