@@ -91,7 +91,7 @@ def test_stolen_and_lost_certificates(tmp_path):
         shell.run(runbook("A lost administrator"), "example/node-1")
         wait_until_refused(thieves)
         profile = tmp_path / "example/node-1/new-admin/profile.toml"
-        shell.run(f"export QKMS_PROFILE={profile}\nqkms role delete ban")
+        shell.run(f"export QKMS_PROFILE={profile}\nqkms role delete ban --yes")
         assert "spiffe://example/node/node-1" in shell.run(
             "qkms audit query mutations --method revoke_certificates"
         )

@@ -61,18 +61,18 @@ keys rotate signer --gradual
 !keys create empty --no-version
 keys delete empty
 policy create p --allow keys.get --allow keys.list --key a --key b
-policy update p --allow keys.list
-policy update p --allow keys.list
+policy update p --allow keys.list --yes
+policy update p --allow keys.list --yes
 role create r --policy p --principal ada
-role update r --policy p --principal bea
-role update r --policy p --principal bea
+role update r --policy p --principal bea --yes
+role update r --policy p --principal bea --yes
 role delete r
 policy delete p
 tenant create t --max-keys 3
-tenant update t --max-keys 4
-tenant update t --max-keys 4
+tenant update t --max-keys 4 --yes
+tenant update t --max-keys 4 --yes
 tenant delete t
-issuer create i {ISSUER}
+issuer create i {ISSUER} --yes
 issuer update i --add-claim ref=main
 issuer update i --add-claim ref=main
 issuer delete i
