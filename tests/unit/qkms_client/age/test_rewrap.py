@@ -363,18 +363,22 @@ def test_a_link_that_may_hide_encrypted_files_fails_the_command(
 
 @pytest.mark.parametrize("runs", [["."], ["d3 d1 d6 d2 d5 d4"], ["d5", "d1", "d6", "d3", "d2", "d4"]])
 def test_rewrapped_files_keep_their_order_and_get_new_times(kms, key, qkms, tmp_path, runs):
-    by_age = ["d4", "d2", "d6", "d1", "d3", "d5", "current", "another-key"]
+    by_age = ["d4", "d2", "d6", "d1", "d3", "d5", "current", "another-key", "d7.sql.gz"]
     for day, name in enumerate(by_age):
         if name == "current":
             kms.rotate_key(key)
         (tmp_path / name).write_bytes(sealed(kms, b"dump", "backups" if name == "another-key" else key))
         os.utime(name, (0, 1_700_000_000 + day * 86_400))
+    for name in ("d7.sql.gz", "notes.txt"):
+        (tmp_path / name).write_text("not encrypted")
+        os.utime(name, (0, 1_700_900_000))
     for names in runs:
         qkms(f"rewrap-file {key} {names}")
         times = [(tmp_path / name).stat().st_mtime_ns for name in by_age]
         assert times == sorted(set(times))
     assert min(times) > 1_701_000_000 * 10**9, "a sync would miss the change"
     assert versions(kms, "d4") == [2]
+    assert (tmp_path / "notes.txt").stat().st_mtime == 1_700_900_000
     qkms(f"rewrap-file {key} .")
     assert [(tmp_path / name).stat().st_mtime_ns for name in by_age] == times
 
@@ -438,3 +442,15 @@ def test_the_warning_about_data_at_rest_has_the_commands_that_save_it(kms, key, 
     for step in done.stderr.partition("to save them: ")[2].split("; "):
         qkms(step.removeprefix("qkms ").replace("FOLDER", "."))
     assert versions(kms, old) == [2]
+
+
+def test_dated_folders_keep_their_times(kms, key, qkms, tmp_path):
+    days = {tmp_path / f"2027-01-0{day}": 1_700_000_000 + day * 86_400 for day in range(1, 4)}
+    for folder, time_s in days.items():
+        folder.mkdir()
+        (folder / "dump.age").write_bytes(sealed(kms, b"dump", key))
+        for path in (folder / "dump.age", folder):
+            os.utime(path, (0, time_s))
+    kms.rotate_key(key)
+    assert "3 rewrapped" in qkms(f"rewrap-file {key} .").stderr
+    assert {folder: folder.stat().st_mtime for folder in days} == days
