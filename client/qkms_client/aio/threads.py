@@ -11,8 +11,11 @@ from qkms.awaiting import WAIT_FOR, discard
 T = TypeVar("T")
 
 
-async def run_in_thread(function: Callable[[], T]) -> T:
+async def run_in_thread(function: Callable[[], T], slots: asyncio.Semaphore) -> T:
     """Returns the function's result. If the caller is cancelled, so is what the function awaits, now or later.
+
+    The function holds one of the `slots` until it first awaits something. Its stream may then wait for a slow
+    peer, or for another call, which must not be kept from starting.
 
     The thread is not one of the loop's default pool. aiofiles needs that pool for each read and write, so calls
     that filled it would wait for each other forever.
@@ -21,12 +24,15 @@ async def run_in_thread(function: Callable[[], T]) -> T:
     outside = copy_context()
     awaited: asyncio.Future[Any] | None = None
     is_over = False
+    await slots.acquire()
 
     async def await_for_thread(result: Awaitable[Any]) -> Any:
         nonlocal awaited
         if is_over:
             discard(result)
             raise asyncio.CancelledError
+        if awaited is None:
+            slots.release()
         awaited = asyncio.current_task()
         return await result
 
@@ -40,6 +46,8 @@ async def run_in_thread(function: Callable[[], T]) -> T:
         return await loop.run_in_executor(thread, inside.run, function)
     finally:
         is_over = True
-        if awaited is not None:
+        if awaited is None:
+            slots.release()
+        else:
             awaited.cancel()
         thread.shutdown(wait=False)

@@ -13,6 +13,7 @@ from aiohttp import ClientSession, web
 
 from qkms_client import AsyncClient
 from qkms_client.age.payload import CHUNK
+from qkms_client.aio.runner import MAX_THREADS
 from qkms_client.formats.backup_file import make_seekable
 from sdk_rigs.age_files import opened, sealed
 
@@ -94,6 +95,30 @@ async def test_calls_do_not_wait_for_the_threads_that_their_streams_need(akms, k
         return opened(kms, path.read_bytes())
 
     assert await asyncio.gather(*(seal(tmp_path / str(number)) for number in range(3))) == [PLAIN] * 3
+
+
+async def test_streams_that_wait_hold_up_no_other_call(akms, tmp_path):
+    readers = [asyncio.StreamReader() for _ in range(MAX_THREADS + 1)]
+    uploads = [asyncio.create_task(akms.seal_file("backups", each, io.BytesIO())) for each in readers]
+    for reader, upload in zip(reversed(readers), reversed(uploads), strict=True):
+        reader.feed_eof()
+        await upload
+
+
+@pytest.mark.parametrize("as_task", [False, True])
+async def test_a_session_is_announced_by_a_coroutine_or_by_a_task_that_joins(server, akms, as_task):
+    async with AsyncClient(server.profile("ledger")) as peer:
+        joins = []
+
+        def start_join(session_id):
+            joins.append(asyncio.create_task(peer.join_session(session_id, initiator=akms.principal)))
+            return joins[0]
+
+        async def announce(session_id):
+            start_join(session_id)
+
+        session = await akms.open_session(peer.principal, announce=start_join if as_task else announce)
+        assert session.fingerprint() == (await joins[0]).fingerprint()
 
 
 async def test_a_cancelled_call_cancels_its_read_and_leaves_no_file(akms, tmp_path):
