@@ -140,8 +140,9 @@ def test_the_files_of_a_removed_node_issue_nothing_while_its_renewals_and_logins
             ciphertext = pod.encrypt(KEY, b"x", timeout=patient(15))
             note_theft(cluster)
             assert "could sign" not in shell.run("qkms cluster remove node-1 --yes")
-            cluster.kill("node-1")
+            # The removed node still runs, and is the first that the pod asks for a new login.
             assert pod.decrypt(KEY, ciphertext, timeout=patient(15)).plaintext == b"x"
+            cluster.kill("node-1")
         forged = forge(cluster, "forged")
         require_refused(replace(forged, endpoints={node: forged.endpoints[node] for node in NODES[1:]}))
         cluster.require_watched(service)
