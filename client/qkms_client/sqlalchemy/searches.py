@@ -13,7 +13,8 @@ from qkms_client.sqlalchemy.cells import Cells, is_cell
 from qkms_client.sqlalchemy.stored import BINARY, Unconverted, fetch_beside, find_execution
 
 _SAMPLE_ROWS = 8
-"""The first cell among these counts. A stray plaintext must not stop every search, so only a majority does."""
+"""The first cell among these counts, or one without an index.
+A stray plaintext must not stop every search, so only a majority does."""
 
 _PASSED: WeakKeyDictionary[sa.Dialect, set[object]] = WeakKeyDictionary()
 """The columns that have passed, for each engine, which has a dialect of its own."""
@@ -37,5 +38,5 @@ def require_searchable(cells: Cells, searched: Any) -> None:
         rows = fetch_beside(execution, sa.select(stored).where(stored.is_not(None)).limit(_SAMPLE_ROWS))
         sample = [bytes(value) for (value,) in rows if isinstance(value, BINARY) and is_cell(bytes(value))]
         if rows:
-            cells.require_found(sample[0] if 2 * len(sample) >= len(rows) else b"")
+            cells.require_found(min(sample, key=cells.has_index) if 2 * len(sample) >= len(rows) else b"")
         passed.add(place)
