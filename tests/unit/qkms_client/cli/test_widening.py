@@ -47,7 +47,7 @@ WIDENING = [
     (STATIC, "issuer update N --audience other", "audience other, in place of qkms"),
     (STATIC, "issuer update N --principal spiffe://qkms.dev/service/N", "roles of spiffe://qkms.dev/service/N,"),
     (STATIC, "issuer update N --ttl 1h", "last 1 hour, in place of 15 minutes"),
-    (STATIC, "issuer update N --jwks new.json", "trusts the given keys"),
+    (STATIC, "issuer update N --jwks new.json --ttl 15m", "trusts the given keys"),
     (STATIC, "issuer update N --jwks ''", "keys from discovery, in place of its stored keys"),
     (STATIC, "issuer update N --jwks-url https://localhost:1/k", "keys from https://localhost:1/k"),
     (PINNED, "issuer update N --ca ''", "all CAs of the system"),
@@ -166,6 +166,12 @@ def test_a_caller_who_cannot_read_needs_yes(qkms):
     assert "cannot be shown" in qkms("issuer update N --claim a=b", caller="report", code=2).stderr
     qkms("issuer update N --claim a=b --yes; issuer update N --add-claim c=d --yes", caller="report")
     assert json.loads(qkms("issuer get N --json").stdout)["claims"] == {"a": ["b"], "c": ["d"]}
+
+
+def test_a_job_refreshes_an_issuers_keys_without_yes(qkms):
+    qkms(STATIC)
+    qkms("issuer update N --jwks new.json", answer="n\n", code=2)
+    assert "trusts the given keys" in qkms("issuer update N --jwks new.json").stderr
 
 
 def test_a_deny_for_a_mistyped_principal_needs_yes(qkms):
