@@ -52,8 +52,7 @@ async def test_an_import_keeps_its_root_when_the_other_site_is_removed(sim):
     await bring(sim, "db")
     async with sim.lose_site("b"):
         await sim.retry(lambda: sim.operator.remove_member("node-3"))
-        await wait_for_root(sim, 2)
-        await asyncio.sleep(15)
+        await change_root(sim, "prefer_qkd")
         assert sim.truth.roots[2].grade.name == "PQC"
         assert await read_imports(sim, "db") == (1, Grade.QKD_PQC)
 

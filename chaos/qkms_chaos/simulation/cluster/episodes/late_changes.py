@@ -6,6 +6,7 @@ caller, and a refusal whose reason is gone when the cut heals.
 
 import asyncio
 from contextlib import ExitStack, suppress
+from datetime import timedelta
 from functools import partial
 from uuid import uuid4
 
@@ -63,7 +64,8 @@ async def delay_change(cluster: Cluster, place: str, change: str) -> QkmsError |
                     if staged:
                         await client.rotate_key(key, expected_primary_version=1, request_id=request)
                     else:
-                        await client.destroy_version(key, 1, request_id=request)
+                        # To choose a default, a cut-off node would wait for the quorum, and forward nothing.
+                        await client.destroy_version(key, 1, grace=timedelta(days=1), request_id=request)
                 except QkmsError as error:
                     await (colleague.abort_version(staged) if staged else colleague.rotate_key(key))
                     return error
