@@ -19,7 +19,7 @@ nav:
       - Reference: docs/reference/
   - Release history:
       - CHANGELOG.md
-      - Advisories and release notes: docs/releases/
+      - Advisories and old releases: docs/releases/
   - For contributors:
       - CONTRIBUTING.md
       - ARCHITECTURE.md
