@@ -19,7 +19,7 @@ def walk(command, *path):
         yield from walk(command.commands[name], *path, name)
 
 
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("program", GROUPS)
 def test_no_line_of_help_is_too_long_or_cut_off(program):
     for path, _ in walk(GROUPS[program]):
         text = testing.CliRunner().invoke(GROUPS[program], [*path, "--help"], terminal_width=78).output

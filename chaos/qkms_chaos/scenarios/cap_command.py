@@ -59,7 +59,7 @@ def cap_table_command(folder: Path, file: Path | None) -> None:
     Refuses runs with a broken promise, because their figures would describe a bug.
 
     \b
-    example:  qkms-chaos cap-table --from var/chaos --write docs/internals/consistency.md
+    example:  qkms-chaos cap-table --write docs/internals/consistency.md
     """
     try:
         saved = list(saved_runs(folder))

@@ -70,8 +70,9 @@ EXIT_UNDECIDED = 4
     "--only",
     "names",
     type=click.Choice(list(SCENARIOS)),
+    metavar="SCENARIO",
     multiple=True,
-    help="Run only this scenario; repeatable.",
+    help="Run only this scenario; repeatable. `qkms-chaos list` names them.",
 )
 @click.option(
     "--dir",
@@ -151,7 +152,7 @@ def list_command() -> None:
 
 
 @click.command("run")
-@click.argument("name", type=click.Choice(list(SCENARIOS)))
+@click.argument("name", type=click.Choice(list(SCENARIOS)), metavar="NAME")
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for faults and load.")
 @click.option("--seconds", type=Duration(5, 7200), help="Duration of the load. Default: that of the scenario.")
 @click.option(

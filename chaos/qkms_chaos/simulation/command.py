@@ -50,9 +50,10 @@ class Episodes(click.ParamType[tuple[int, ...]]):
 @click.option(
     "--profile",
     type=click.Choice([*PROFILES, "all"]),
+    metavar="NAME",
     default="all",
     show_default=True,
-    help="The kinds of faults and load to simulate.",
+    help=f"The kinds of faults and load to simulate: {', '.join(PROFILES)}, or all.",
 )
 @click.option(
     "--seeds",

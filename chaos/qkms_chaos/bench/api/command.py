@@ -78,7 +78,13 @@ Rows = dict[str, dict[str, Cell]]
     show_default=True,
     help="Number of loads per figure; the median is reported.",
 )
-@click.option("--only", multiple=True, type=click.Choice(PARTS), help="Run only this part; repeatable.")
+@click.option(
+    "--only",
+    multiple=True,
+    type=click.Choice(PARTS),
+    metavar="PART",
+    help=f"Run only this part; repeatable. The parts are {', '.join(PARTS)}.",
+)
 @click.option("--no-cluster", is_flag=True, help="Skip the parts that need three nodes.")
 @click.option(
     "--target",
@@ -123,9 +129,10 @@ def bench_api_command(
     The part `overload` creates keys at one and three times the capacity, once each for 15 times `--seconds`.
 
     \b
-    examples:  qkms-chaos bench-api --no-cluster --seconds 5
-               qkms-chaos bench-api --only encrypt --only hmac --seconds 1
-               qkms-chaos bench-api --only hmac --target transit --repetitions 1 --seconds 5 --profile var/profiles
+    examples:
+      qkms-chaos bench-api --no-cluster --seconds 5
+      qkms-chaos bench-api --only encrypt --only hmac --seconds 1
+      qkms-chaos bench-api --only hmac --target transit --profile var/profiles
     """
     parts = [part for part in only or PARTS if not (no_cluster and part in (CLUSTER, OVERLOAD))]
     settings = Settings(parts, target or TARGETS, seconds, repetitions, connections, profile, uses_wrk)

@@ -129,7 +129,8 @@ def bench_capacity_command(as_json: bool, records: int, only: str | None) -> Non
     Works below the current folder.
 
     \b
-    example:  qkms-chaos bench-capacity --records 10000000 --only "remembered request"
+    example:
+      qkms-chaos bench-capacity --records 10000000 --only "remembered request"
     """
     progress = Console(stderr=True)
     rows = []
