@@ -186,3 +186,36 @@ def test_a_term_of_the_field_finds_its_guide_among_the_first_three(term, guide):
 )
 def test_a_common_question_finds_its_answer_first(question, section):
     assert json.loads(docs("--json", question))[0]["section"].startswith(f"docs/{section}")
+
+
+@pytest.mark.parametrize(
+    ("question", "page"),
+    [
+        ("is it FIPS certified", "SECURITY.md"),
+        ("three or five nodes", "docs/operate/capacity.md"),
+        ("sign a docker image", "docs/integrations/vault-signing.md"),
+        ("difference between disable and destroy", "docs/develop/keys.md"),
+        ("do I need QKD hardware", "README.md"),
+        ("is it ready for production", "README.md"),
+        ("which algorithms are supported", "docs/develop/keys.md"),
+        ("undo the deletion of a key", "docs/operate/recover-versions.md"),
+        ("how big can a plaintext be", "docs/develop/sdk.md"),
+        ("use it from Java", "docs/develop/grpc.md"),
+        ("does it run on Windows", "docs/start/install.md"),
+        ("give a service read-only access", "docs/operate/access.md"),
+        ("I forgot the passphrase of a node", "docs/operate/seals.md"),
+        ("send logs to Splunk", "docs/operate/audit.md"),
+        ("how many requests per second", "docs/operate/capacity.md"),
+        ("disk is full", "docs/operate/troubleshooting.md"),
+        ("add a fourth node", "docs/operate/members.md"),
+        ("encrypt a MySQL database", "docs/integrations/kmip-clients.md"),
+        ("Grafana dashboard", "docs/operate/monitoring.md"),
+        ("a recovery share is lost", "docs/operate/backup.md"),
+        ("permission denied error", "docs/operate/access.md"),
+        ("change the IP address of a node", "docs/operate/members.md"),
+        ("sign a JWT", "docs/develop/signing.md"),
+        ("put it behind a load balancer", "docs/operate/listeners.md"),
+    ],
+)
+def test_a_newcomers_question_finds_its_page_first(question, page):
+    assert json.loads(docs("--json", question))[0]["section"].partition("#")[0] == page
