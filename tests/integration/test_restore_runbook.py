@@ -127,6 +127,33 @@ def test_what_is_ten_seconds_old_survives_the_loss_of_every_node(tmp_path):
             vault.start({"sealed": False})
 
 
+@pytest.mark.parametrize("loses_shares", [True, pytest.param(False, marks=pytest.mark.soak)])
+def test_a_restore_to_an_earlier_time_locks_out_no_service_that_has_renewed_since(tmp_path, loses_shares):
+    (backups := tmp_path / "backups").mkdir()
+    section = f'\n[backup]\ndir = "{backups}"\n'
+    with open_runbook_cluster(tmp_path, lambda new: configure(new, backups=section)) as cluster:
+        kms = cluster.operator
+        shell = cluster.shell
+        made = kms.init_recovery(3, 2)
+        shell.wait_until(f"ls {backups}/*.signature | head -1", r"\.signature$")
+        ciphertext = kms.encrypt(KEY, b"old")
+        until = datetime.now(UTC).isoformat()
+        kms.create_key("intruders")
+        if loses_shares:
+            kms.init_recovery(3, 2, replace=made.set_id)
+        shell.run("qkms --profile shop/profile.toml cert renew")
+        time.sleep(10)  # until the folder has everything
+        for node in NODES:
+            cluster.kill(node)
+
+        _, restore = replace_nodes(cluster, backups)
+        output = shell.run(f"{restore} --audit-until {until}", typed="\n".join(made.texts[:2]))
+        assert ("the lost node's intermediate CA is revoked" in output) is not loses_shares
+        assert ("revoke the lost node's intermediate CA" in output) is loses_shares
+        with Client.from_profile(tmp_path / "shop/profile.toml") as shop:
+            assert shop.decrypt(KEY, ciphertext, timeout=patient(30)).plaintext == b"old"
+
+
 def test_services_continue_after_the_loss_of_every_node(tmp_path):
     old_python = released.install("a0bb15a")
     backups = tmp_path / "backups"
