@@ -6,7 +6,7 @@ from qkms_client import NodeFinding
 from qkms_client.cli.commands.cluster.can_restart import _list_reasons
 from qkms_client.types import LinkState, NodeStatus
 from qkms_client.verdict.judge import judge
-from qkms_client.verdict.members import survey
+from qkms_client.verdict.members import AWAITS_RESTORE, survey
 from sdk_rigs.statuses import NOW, DescribedNode, change, respond
 from sdk_rigs.verdicts import CALLER, at, describe_link
 
@@ -82,3 +82,10 @@ def test_a_node_that_could_not_open_its_roots_again_is_not_restarted():
 
 def test_the_profile_of_another_cluster_is_noticed():
     assert "it is no member" in ask("node-1", describe(), {})
+
+
+def test_a_cluster_that_awaits_its_restore_has_nothing_to_lose():
+    waiting = {
+        node: change(each, warnings=(f"this cluster {AWAITS_RESTORE}",)) for node, each in describe().items()
+    }
+    assert ask("e1", waiting, {}) == ""

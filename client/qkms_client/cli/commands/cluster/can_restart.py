@@ -12,7 +12,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import Verdict, judge
-from qkms_client.verdict.members import Survey, survey
+from qkms_client.verdict.members import Survey, awaits_restore, survey
 from qkms_client.verdict.rejoining import LinkReports, is_out, list_link_obstacles, list_start_obstacles
 
 _NO_ANSWER = "no node gives its status; check your profile and the network with `qkms status`"
@@ -32,7 +32,8 @@ def can_restart(settings: Settings, node_id: str, requires_qkd: bool, ignore_lin
 
     Run it before each restart or upgrade of a node. The cluster must be able to take a node failure, and the node
     must be able to open its roots again. Where raft.link_keys is require_qkd, both ends of each of its links must
-    report that they would get a QKD key now. A node that is down has nothing to lose.
+    report that they would get a QKD key now. A node that is down has nothing to lose, nor has a cluster that
+    awaits its restore.
 
     The exit code is 0 only for yes. It is 3 for no, and 4 if no node responds.
 
@@ -62,7 +63,7 @@ def _list_reasons(
     if all(member.id != node for member in found.members):
         yield f"it is no member of {found.reference.cluster_id}; check the id and your profile"
         return
-    if verdict.writes and is_out(found, node):
+    if awaits_restore(found.reference) or (verdict.writes and is_out(found, node)):
         return
     if not verdict.node_failures:
         yield f"the cluster cannot spare {node}, because {verdict.summary}. Repair what `qkms status` names"
