@@ -9,6 +9,7 @@ import pytest
 from qkms.cli.parameters import DiskPath, Duration
 from qkms.durations import UNIT_SECONDS
 from qkms_client.cli.options import ConsistencyType, FileName
+from qkms_client.cli.periods import DAY_S, Period
 from runbooks.documented_commands import GROUPS
 
 TIME_WORDS = re.compile(
@@ -76,8 +77,10 @@ def test_every_file_option_handles_a_dash():
 
 def test_bare_number_keeps_its_documented_unit():
     for option in DURATIONS:
-        seconds = 30 * UNIT_SECONDS[BARE_UNITS.get(option.name, "s")]
-        assert [option.type(text) for text in ("30", f"{seconds}s", f"PT{seconds / 60}M")] == [30] * 3, option
+        number = DAY_S if isinstance(option.type, Period) else 30  # a shorter period needs its unit
+        seconds = number * UNIT_SECONDS[BARE_UNITS.get(option.name, "s")]
+        texts = str(number), f"{seconds}s", f"PT{seconds / 60}M"
+        assert [option.type(text) for text in texts] == [number] * 3, option
 
 
 def test_bounded_consistency_takes_units():

@@ -14,8 +14,8 @@ from typing import BinaryIO
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from qkms.awaiting import settle
 from qkms.crypto.hkdf import expand, extract
+from qkms.fs.awaiting import settle
 from qkms.fs.blocking import wrap_source
 from qkms_client.errors import FileRejected
 

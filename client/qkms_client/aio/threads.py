@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from typing import Any, TypeVar
 
-from qkms.awaiting import WAIT_FOR, discard
+from qkms.fs.awaiting import WAIT_FOR, discard
 
 T = TypeVar("T")
 

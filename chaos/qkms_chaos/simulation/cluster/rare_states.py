@@ -40,6 +40,7 @@ RARE_STATES = (
     "a survivor continues alone",
     "a copy runs beside the cluster",
     "a stale survivor is refused",
+    "a call postpones an erasure",
     "an old majority returns",
     "a ciphertext's version is lost",
     "a watch continues into a new history",
