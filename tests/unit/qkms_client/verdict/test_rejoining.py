@@ -89,3 +89,9 @@ def test_a_cluster_that_awaits_its_restore_has_nothing_to_lose():
         node: change(each, warnings=(f"this cluster {AWAITS_RESTORE}",)) for node, each in describe().items()
     }
     assert ask("e1", waiting, {}) == ""
+
+
+def test_a_single_voter_is_restarted_once_the_outage_is_accepted():
+    alone = respond([DescribedNode("e1", "east")])
+    assert "--accept-outage" in ask("e1", alone, {})
+    assert not list(_list_reasons(survey(alone), judge(alone, NOW, CALLER), {}, "e1", False, True))

@@ -26,8 +26,11 @@ _NO_ANSWER = "no node gives its status; check your profile and the network with 
     help="The node's edited node.toml sets raft.link_keys to require_qkd, which the cluster does not know yet.",
 )
 @click.option("--ignore-links", is_flag=True, help="Accept that the node may stay out until its QKD links work.")
+@click.option("--accept-outage", is_flag=True, help="Accept that a cluster of one or two voters stops meanwhile.")
 @options.common
-def can_restart(settings: Settings, node_id: str, requires_qkd: bool, ignore_links: bool) -> None:
+def can_restart(
+    settings: Settings, node_id: str, requires_qkd: bool, ignore_links: bool, accept_outage: bool
+) -> None:
     """Ask whether the cluster can spare a node, and it could rejoin.
 
     Run it before each restart or upgrade of a node. The cluster must be able to take a node failure, and the node
@@ -46,7 +49,9 @@ def can_restart(settings: Settings, node_id: str, requires_qkd: bool, ignore_lin
         links = None if ignore_links else fetch_links(client, responses, settings.timeout)
     found = survey(responses)
     verdict = judge(responses, datetime.now(UTC), Caller(), earlier=earlier)
-    reasons = list(_list_reasons(found, verdict, links, node_id, requires_qkd)) if found else [_NO_ANSWER]
+    reasons = (
+        list(_list_reasons(found, verdict, links, node_id, requires_qkd, accept_outage)) if found else [_NO_ANSWER]
+    )
     if settings.json:
         print_json({"node_id": node_id, "can_restart": not reasons, "reasons": reasons})
     elif reasons:
@@ -58,15 +63,28 @@ def can_restart(settings: Settings, node_id: str, requires_qkd: bool, ignore_lin
 
 
 def _list_reasons(
-    found: Survey, verdict: Verdict, links: LinkReports | None, node: str, will_require: bool
+    found: Survey,
+    verdict: Verdict,
+    links: LinkReports | None,
+    node: str,
+    will_require: bool,
+    accepts_outage: bool = False,
 ) -> Iterator[str]:
     if all(member.id != node for member in found.members):
         yield f"it is no member of {found.reference.cluster_id}; check the id and your profile"
         return
     if awaits_restore(found.reference) or (verdict.writes and is_out(found, node)):
         return
-    if not verdict.node_failures:
-        yield f"the cluster cannot spare {node}, because {verdict.summary}. Repair what `qkms status` names"
+    voters = [member for member in found.members if member.voter]
+    if len(voters) < 3:
+        if not accepts_outage and any(member.id == node for member in voters):
+            yield "with fewer than three voters, a restart stops the cluster. Accept that with --accept-outage"
+    elif not verdict.node_failures:
+        absent = ", ".join(
+            member.id for member in voters if not (member.votes and (member.serves or member.witness))
+        )
+        cause = f"it already lacks {absent}" if absent else verdict.summary
+        yield f"the cluster cannot spare {node}, because {cause}. Repair what `qkms status` names"
     yield from list_start_obstacles(found, node)
     if links is not None and (causes := list(list_link_obstacles(found, links, node, will_require=will_require))):
         yield (
