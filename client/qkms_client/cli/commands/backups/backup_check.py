@@ -1,5 +1,6 @@
 """`qkms backup check`: verifies backups and the histories in a folder, without their key."""
 
+import os
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -25,6 +26,8 @@ from qkms_client.errors import BackupInvalid, ProfileInvalid
 from qkms_client.formats.backup_file import read_info
 from qkms_client.formats.inventory import take_inventory
 from qkms_client.formats.segments import reject_broken_link
+from qkms_client.profile import VARIABLE
+from qkms_client.profile_variables import LOGIN
 from qkms_client.types.roots import BackupInfo
 
 
@@ -75,7 +78,7 @@ def check(
     """Check backups offline, without shares or passphrase.
 
     Each PATH is a backup, or a folder with files named *.backup. The check proves that a node under the CA wrote
-    exactly these bytes. It takes the CA from --ca, or else from your profile. Only `qkms backup verify` proves
+    exactly these bytes; without a CA or a profile, only that they are undamaged. Only `qkms backup verify` proves
     that your shares open a backup.
 
     For a folder, it shows each history, where it forked, and how far a restore would reach. Segments are not
@@ -116,7 +119,7 @@ def check(
 
 
 def check_file(file: Path, signature_file: Path | None, trusted: list[x509.Certificate]) -> Checked:
-    """Checks one backup, whose signer must have a certificate of one of the `trusted` CAs."""
+    """Checks one backup. Without `trusted` CAs, it finds damage but no forgery."""
     try:
         with file.open("rb") as source:
             info = read_info(source)
@@ -127,7 +130,7 @@ def check_file(file: Path, signature_file: Path | None, trusted: list[x509.Certi
             verify_content(source, signature)
         if info.create_time is None:
             raise BackupRejected("its header has no time")
-        signer = verify_signer(signature, trusted, info.node_id, info.create_time)
+        signer = verify_signer(signature, trusted, info.node_id, info.create_time) if trusted else ""
     except BackupInvalid as error:
         return Checked(str(file), False, problem=error.message)
     except BackupRejected as error:
@@ -200,9 +203,10 @@ def load_cas(settings: Settings, ca_file: Path | None) -> list[x509.Certificate]
     try:
         source = ca_file or settings.load_profile().ca
     except ProfileInvalid as error:
-        raise ProfileInvalid(
-            f"a backup's signer is verified with the cluster's CA; give --ca FILE, or a profile: {error.message}"
-        ) from None
+        if settings.profile is not None or os.environ.get(VARIABLE) or os.environ.get(LOGIN):
+            raise
+        warn(f"the signer is not verified, so a forgery would pass; give --ca FILE ({error.message})")
+        return []
     try:
         return x509.load_pem_x509_certificates(read_pem(source))
     except OSError as error:
@@ -215,8 +219,9 @@ def _describe(result: Checked) -> str:
     info = result.info
     if info is None:
         return f"{result.file}: FAILED: {result.problem}"
+    signed = f"signed by {result.signer}" if result.signer else "signer not verified"
     key = f"recovery set {info.recovery_set_id}" if info.recovery_set_id else "a passphrase"
     return (
-        f"{result.file}: intact, signed by {result.signer}; {count_of(info.key_count, 'key')} of cluster "
-        f"{info.cluster_id} on {info.create_time:%Y-%m-%d %H:%M} UTC, encrypted to {key}"
+        f"{result.file}: intact, {signed}; {count_of(info.key_count, 'key')} of cluster {info.cluster_id} "
+        f"on {info.create_time:%Y-%m-%d %H:%M} UTC, encrypted to {key}"
     )

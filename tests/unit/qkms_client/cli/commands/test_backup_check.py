@@ -101,9 +101,9 @@ def test_only_a_node_under_the_ca_can_sign(run, saved, server, tmp_path):
     assert "not from this CA" in run("backup", "check", str(saved), code=failure.UNTRUSTED).stdout
     run("backup", "check", str(saved), "--ca", str(other.ca))
     assert "no valid certificate" in run("backup", "check", str(saved), "--ca", str(saved), code=2).stderr
-    alone = CliRunner().invoke(main, ["backup", "check", str(saved)], env={"QKMS_PROFILE": None, "HOME": "/none"})
-    assert alone.exit_code == 2
-    assert "give --ca FILE" in alone.stderr
+    alone = CliRunner().invoke(main, ["backup", "check", str(saved)], env={"QKMS_PROFILE": "", "HOME": "/none"})
+    assert (alone.exit_code, "signer not verified" in alone.stdout) == (0, True)
+    assert "a forgery would pass" in alone.stderr
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
