@@ -6,6 +6,8 @@ enumerations by name, bytes in hexadecimal.
 
 import dataclasses
 import json
+import re
+import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
@@ -14,10 +16,20 @@ from typing import Any, TypeAlias
 import click
 
 from qkms.cli.colours import Marked, Tone, get_tone, paint, print_painted
-from qkms.cli.tables import UNKNOWN, format_table, list_omitted, measure_columns, measure_terminal, wrap_value
+from qkms.cli.tables import (
+    UNKNOWN,
+    format_table,
+    is_terminal,
+    list_omitted,
+    measure_columns,
+    measure_terminal,
+    wrap_value,
+)
 from qkms.cli.times import format_for_stdout
 from qkms.printable import escape_controls
 from qkms_client.cli.tones import STATE_COLUMNS, find_tone
+
+_COMMAND = re.compile(r"(`[^`]+`\S*|\b(?:sudo|kubectl|qkms|qkms-node) .*?(?:[.,;](?= )|(?= \(docs/)|$))")
 
 Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
 
@@ -63,6 +75,23 @@ def print_json(value: Any, *, err: bool = False) -> None:
 def print_lines(*lines: str, err: bool = False) -> None:
     """Prints each argument as exactly one line, on stdout or on stderr."""
     click.echo("\n".join(map(escape_controls, lines)), err=err)
+
+
+def print_wrapped(*lines: str, is_rated: bool = False) -> None:
+    """Prints lines, which a terminal gets wrapped. A rated line begins with a verdict or severity, in colour."""
+    for line in map(escape_controls, lines):
+        text = "\n".join(_wrap(line, measure_terminal())) if is_terminal() else line
+        if is_rated:
+            text = re.sub(r"^\w+", lambda word: paint(word[0], find_tone(word[0])), text)
+        print_painted(text)
+
+
+def _wrap(line: str, width: int) -> list[str]:
+    """Wraps a line, but never within a command, so that the command can be pasted."""
+    glue = "\0"  # an escaped line cannot contain it
+    glued = _COMMAND.sub(lambda command: command[0].replace(" ", glue), line)
+    lines = textwrap.wrap(glued, width, subsequent_indent="    ", break_long_words=False, break_on_hyphens=False)
+    return [each.replace(glue, " ") for each in lines]
 
 
 def print_record(fields: Mapping[str, object], *, as_json: bool, err: bool = False) -> None:

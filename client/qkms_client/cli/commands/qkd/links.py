@@ -14,7 +14,7 @@ from qkms_client.cli.commands.qkd.links_watch import format_rate, mark_alarms, w
 from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.holders import drop_unreachable
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, print_table, warn
+from qkms_client.cli.output import print_json, print_lines, print_table, print_wrapped, warn
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Link, LinkAlarm, LinkState
@@ -50,14 +50,14 @@ def links(settings: Settings, node: str | None) -> None:
         print_table(columns, map(_row, found), optional=("stored", "baseline", "drawn", "eskr"))
         for link in found:
             if link.error:
-                print_lines(f"{link.node_id} to {link.peer_node_id}: {link.error}")
+                print_wrapped(f"{link.node_id} to {link.peer_node_id}: {link.error}")
             elif link.reported_up is False:
-                print_lines(f"{link.node_id} to {link.peer_node_id}: the link is down; its stored keys are used")
+                print_wrapped(f"{link.node_id} to {link.peer_node_id}: the link is down; its stored keys are used")
             if link.telemetry_error and link.telemetry_error not in link.error:
-                print_lines(f"{link.node_id} to {link.peer_node_id}: telemetry: {link.telemetry_error}")
+                print_wrapped(f"{link.node_id} to {link.peer_node_id}: telemetry: {link.telemetry_error}")
             for kme in link.kmes:
                 if kme.error and not link.error:
-                    print_lines(f"{link.node_id} to {link.peer_node_id}, KME {kme.kme_id}: {kme.error}")
+                    print_wrapped(f"{link.node_id} to {link.peer_node_id}, KME {kme.kme_id}: {kme.error}")
         if any(link.state is LinkState.UP and link.qber is None for link in found):
             click.echo(
                 "An unknown QBER raises no eavesdropper alarm; see [[qkd.telemetry]] in the node's configuration."

@@ -7,6 +7,7 @@ import click
 
 from qkms.cli.parameters import Name
 from qkms.cli.verbs import VerbGroup
+from qkms.sentences import capitalize, join_sentences
 from qkms_client import root_path
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.tables import format_qber
@@ -14,7 +15,16 @@ from qkms_client.cli.commands.qkd.sites.changing import change_topology, read_la
 from qkms_client.cli.commands.qkd.sites.edits import Edit
 from qkms_client.cli.commands.qkd.sites.tables import describe_policy
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import Json, plain, plain_fields, print_json, print_lines, print_table, warn
+from qkms_client.cli.output import (
+    Json,
+    plain,
+    plain_fields,
+    print_json,
+    print_lines,
+    print_table,
+    print_wrapped,
+    warn,
+)
 from qkms_client.cli.waiting import wait_for
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
@@ -106,7 +116,7 @@ def show(settings: Settings, node: str | None) -> None:
         print_table(root_path.COLUMNS, map(root_path.describe_hop, active.path))
         click.echo(root_path.LEGEND)
     if waiting:
-        print_lines("", waiting)
+        print_wrapped("", waiting)
     if copy := root_path.describe_recovery_copy(status):
         print_lines("", copy)
     if keys := root_path.describe_exposed_keys(status):
@@ -121,7 +131,11 @@ def _fetch_waiting(client: Client, status: NodeStatus) -> str:
             status = client.status(leader, timeout=LEADER_S)
         except QkmsError as error:
             return f"Only the leader {leader} knows whether a new root waits, and it cannot be asked: {error}"
-    delays = (each.message for each in status.findings if each.code == "root-waiting")
+    delays = (
+        join_sentences((each.statement, *map(capitalize, each.details)))
+        for each in status.findings
+        if each.code == "root-waiting"
+    )
     reason = next(delays, status.seeding)
     return f"{status.node_id} reports: {reason}" if reason else ""
 

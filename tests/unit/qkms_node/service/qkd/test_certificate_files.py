@@ -39,7 +39,7 @@ async def test_the_problem_is_reported_until_the_files_are_valid(tmp_path: Path)
     sae.private_key.write_bytes(right)
     links.follow("me", {"node-2": "peer"})
     await links.poll()
-    assert "check the address 127.0.0.1:1" in links.problem("node-2")
+    assert "the connection to 127.0.0.1:1 failed (Connection refused)" in links.problem("node-2")
     await links.close()
 
 
@@ -51,7 +51,7 @@ async def test_another_kme_of_the_site_keeps_serving(tmp_path: Path) -> None:
     await links.poll()
     problem = links.problem("node-2")
     assert f"{gone.certificate}" in problem
-    assert "KME kms-b: status failed" in problem
+    assert "KME kms-b: the connection to 127.0.0.1:1 failed" in problem
     await links.close()
 
 
