@@ -25,7 +25,7 @@ if os.fork():
     sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 print(kms.encrypt("data", b"").header.node_id, flush=True)
 for _ in sys.stdin:
-    print(kms.encrypt("data", b"", timeout=60).header.node_id, *kms._rules.router.endpoints, flush=True)
+    print(kms.encrypt("data", b"", timeout=60).header.node_id, *kms._shared.router.endpoints, flush=True)
 os._exit(0)
 """
 
@@ -63,7 +63,7 @@ def test_clients_outlive_the_node_of_their_profile(tmp_path):
 
             def require_learner():
                 servers = {kms.encrypt("data", b"").header.node_id for _ in range(20)}
-                if "node-2" not in call_in_child() or "node-2" not in kms._rules.router.endpoints:
+                if "node-2" not in call_in_child() or "node-2" not in kms._shared.router.endpoints:
                     raise NotYet(f"only {servers} serve")
 
             wait_for("the learner", require_learner, 60)

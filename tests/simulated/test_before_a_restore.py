@@ -10,7 +10,7 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.disasters import _lose
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import CertificateSelector, errors
-from qkms_client.flows.restore import Restoring
+from qkms_client.flows.recovery.restore import Restoring
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.partners import PartnerSection
 from qkms_node.config.sections import AccessSection, Rule

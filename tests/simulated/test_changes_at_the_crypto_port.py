@@ -82,7 +82,7 @@ async def test_a_firewall_that_begins_to_drop_every_crypto_port_costs_a_change_o
 async def test_a_burst_asks_once_for_the_port_instead_of_filling_the_shared_queue(sim, plan):
     kms = sim.connect(OPERATOR)
     await kms.create_key("k")
-    kms._rules.windows = None  # as after a failover, when the window is already wide
+    kms._shared.windows = None  # as after a failover, when the window is already wide
     calls = []
     sim.transport.disturbers.append(lambda _, call: calls.append(call.served))
     for _ in range(2):

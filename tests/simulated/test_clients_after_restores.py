@@ -75,8 +75,8 @@ async def test_a_client_returns_to_nodes_that_it_has_given_up_when_its_own_is_se
         assert await find_server(client) == "node-1"
         await asyncio.sleep(5)
         for node in NODES[1:]:
-            client._rules.nodes[node].measurement.due_at += 300
-            client._rules.directory.record_outdated(node)
+            client._shared.nodes[node].measurement.due_at += 300
+            client._shared.directory.record_outdated(node)
         await sim.operator.seal("node-1")
         assert await find_server(client, timeout_s=4) != "node-1"
 

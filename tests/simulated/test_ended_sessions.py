@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from qkms.pki.development import Identity
 from qkms_client import PendingSession
 from qkms_client.errors import SessionStateConflict
-from qkms_client.sessions.relayed import answer_message, offer_message
+from qkms_client.flows.sessions.relayed import answer_message, offer_message
 from qkms_node.config.sections import AccessSection, Rule
 from simulations.directed import simulated
 from simulations.single_attempts import call_node

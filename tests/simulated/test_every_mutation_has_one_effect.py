@@ -22,7 +22,7 @@ from qkms_chaos.simulation.cluster.checks.effects import CHANGE_AT_CRYPTO_PORT
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_chaos.simulation.cluster.pki import open_pki
 from qkms_client import PendingSession
-from qkms_client.sessions.relayed import answer_message, offer_message
+from qkms_client.flows.sessions.relayed import answer_message, offer_message
 from qkms_node.config.sections import AccessSection, CaSection, Rule
 from qkms_node.pki.csr import make_csr
 from simulations.directed import list_followers, simulated, wait_for_root

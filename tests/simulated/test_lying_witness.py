@@ -14,7 +14,7 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_chaos.simulation.cluster.workload.pod import LIFETIME_S, Platform
 from qkms_client import QkmsError, errors
 from qkms_client.cli.commands.cluster import invitations
-from qkms_client.flows.census import take_census
+from qkms_client.flows.cluster.census import take_census
 from qkms_client.transport.members.member_file import list_remembered
 from simulations.directed import simulated, wait_for_root
 from simulations.lying_witness import HUGE, LyingWitness
@@ -133,7 +133,7 @@ async def test_a_pod_that_reaches_only_the_witness_keeps_its_token(sim):
     liar = await corrupt(sim)
     pod = platform.connect("node-1", timeout_s=2)
     assert WITNESS in await pod.list_nodes()
-    directory = pod._rules.directory
+    directory = pod._shared.directory
     assert directory.members[WITNESS].enrol_address == "", "this keeps released clients away"
     async with AsyncExitStack() as stack:
         await lose_both_sites(sim, stack)
@@ -180,5 +180,5 @@ async def test_a_remembered_witness_enters_no_new_profile_and_is_not_taken_for_a
     assert WITNESS not in kms._select_signers().endpoints
     async with AsyncExitStack() as stack:
         await lose_both_sites(sim, stack)
-        census = await kms._run(take_census(kms._rules, 1))
+        census = await kms._run(take_census(kms._shared, 1))
     assert (census.error is not None, census.witnesses) == (True, {WITNESS})

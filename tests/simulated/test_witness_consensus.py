@@ -94,7 +94,7 @@ async def test_after_a_double_failure_the_witness_leads_once_if_an_operator_trus
         request = pb.TrustWitnessRequest(confirmed=True)
         admin = sim.connect(OPERATOR, [survivor])
         with pytest.raises(errors.PermissionDenied):
-            await admin._run(call(admin._rules, request, pb.TrustWitnessResponse, only=survivor))
+            await admin._run(call(admin._shared, request, pb.TrustWitnessResponse, only=survivor))
         assert (await trust_witness(sim, survivor, confirmed=False)).witness == WITNESS
         assert not await sim.wait_until(lambda: sim.leader, 3)
 

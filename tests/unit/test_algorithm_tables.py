@@ -7,8 +7,7 @@ from qkms import vault_backup
 from qkms.crypto import clouds
 from qkms.v1.key_pb2 import KeyAlgorithm
 from qkms_client import jwt
-from qkms_client.formats import jwk
-from qkms_client.types import enums
+from qkms_client.types import enums, jwk
 from qkms_node.frontends.vault import key_types
 from qkms_node.keys import certificate_requests
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, SIGNATURES, SYMMETRIC, WITH_PUBLIC_KEY
@@ -59,7 +58,7 @@ TABLES = {
     "qkms_node.keys.schemes.data.AEADS": (SYMMETRIC, data.AEADS, set()),
     "qkms_node.keys.certificate_requests.HASHES": (SIGNATURES, certificate_requests.HASHES, ML_DSA | SLH_DSA),
     "qkms_client.jwt._ALGORITHMS": (SIGNATURES, jwt._ALGORITHMS, ML_DSA | SLH_DSA),
-    "qkms_client.formats.jwk._USES": (WITH_PUBLIC_KEY, jwk._USES, SLH_DSA | KEMS),
+    "qkms_client.types.jwk._USES": (WITH_PUBLIC_KEY, jwk._USES, SLH_DSA | KEMS),
 }
 """For each table: the algorithms that concern it, those that it has, and those that it leaves out on purpose."""
 

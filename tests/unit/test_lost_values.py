@@ -10,7 +10,7 @@ from qkms.cli import lost_values
 from qkms.v1 import certificate_pb2
 from qkms_client import CertificateSelector, errors
 from qkms_client.codec.mapping import record
-from qkms_client.flows.certificates import encode_selector
+from qkms_client.flows.access.certificates import encode_selector
 from runbooks.documented_commands import GROUPS
 
 

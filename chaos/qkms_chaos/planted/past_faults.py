@@ -173,9 +173,9 @@ PAST_FAULTS: dict[str, PastFault] = {
         "4c11e2ba",
         (
             Edit(
-                f"{CLIENT}/flows/watch.py",
-                "= None\n        self._rules.served",
-                "= event.time\n        self._rules.served",
+                f"{CLIENT}/flows/keys/watch.py",
+                "= None\n        self._shared.served",
+                "= event.time\n        self._shared.served",
             ),
         ),
     ),
@@ -183,9 +183,9 @@ PAST_FAULTS: dict[str, PastFault] = {
         "after two restores, a client keeps to its sealed node beside healthy ones",
         "725527eb",
         (
-            Edit(f"{CLIENT}/transport/calls/rules.py", "self.directory.forget_history()", "pass"),
+            Edit(f"{CLIENT}/transport/calls/shared_state.py", "self.directory.forget_history()", "pass"),
             Edit(
-                f"{CLIENT}/transport/calls/following.py", "if self._history != rules.token.history:", "if False:"
+                f"{CLIENT}/transport/calls/following.py", "if self._history != shared.token.history:", "if False:"
             ),
             Edit(f"{CLIENT}/transport/calls/following.py", "is_lost=is_lost or failed", "is_lost=failed"),
         ),
@@ -193,14 +193,14 @@ PAST_FAULTS: dict[str, PastFault] = {
     "watch-ends-without-token": PastFault(
         "a watch without a time limit ends when its client has no fresh token",
         "725527eb",
-        (Edit(f"{CLIENT}/flows/watch.py", "if not self._may_pass(error):", "if True:"),),
+        (Edit(f"{CLIENT}/flows/keys/watch.py", "if not self._may_pass(error):", "if True:"),),
     ),
     "session-closed-by-faster-peer": PastFault(
         "one end refuses a session that its peer has established and closed",
         "2b2b7e44",
         (
             Edit(
-                f"{CLIENT}/flows/key_confirmation.py",
+                f"{CLIENT}/flows/sessions/key_confirmation.py",
                 "if closed and pending.agreed",
                 "if False and pending.agreed",
             ),

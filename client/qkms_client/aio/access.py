@@ -8,8 +8,8 @@ from qkms_client.aio.runner import AsyncRunner
 from qkms_client.codec.decode_access import encode_rules
 from qkms_client.codec.validation import validate_principals, validate_rules
 from qkms_client.consistency import Consistency
-from qkms_client.flows import policy as flows
-from qkms_client.transport.client_state import new_request_id
+from qkms_client.flows.access import policy as flows
+from qkms_client.transport.base_client import new_request_id
 from qkms_client.types.access import AccessRole, Policy, Rule
 
 
@@ -43,7 +43,7 @@ class AsyncAccessCalls(AsyncRunner):
             rules=encode_rules(validate_rules(rules)),
         )
         return await self._run(
-            flows.change(self._rules, flows.POLICIES, request, pb.CreatePolicyResponse, timeout)
+            flows.change(self._shared, flows.POLICIES, request, pb.CreatePolicyResponse, timeout)
         )
 
     async def update_policy(
@@ -78,7 +78,7 @@ class AsyncAccessCalls(AsyncRunner):
             rules=encode_rules(validate_rules(rules)),
         )
         return await self._run(
-            flows.change(self._rules, flows.POLICIES, request, pb.UpdatePolicyResponse, timeout)
+            flows.change(self._shared, flows.POLICIES, request, pb.UpdatePolicyResponse, timeout)
         )
 
     async def delete_policy(
@@ -106,7 +106,7 @@ class AsyncAccessCalls(AsyncRunner):
         """
         name = flows.POLICIES.named(policy)
         request = pb.DeletePolicyRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
-        return await self._run(flows.delete(self._rules, request, pb.DeletePolicyResponse, timeout))
+        return await self._run(flows.delete(self._shared, request, pb.DeletePolicyResponse, timeout))
 
     async def get_policy(
         self, policy: str | Policy, *, consistency: Consistency | None = None, timeout: float | None = None
@@ -121,7 +121,7 @@ class AsyncAccessCalls(AsyncRunner):
         """
         request = pb.GetPolicyRequest(name=flows.POLICIES.named(policy))
         return await self._run(
-            flows.get(self._rules, flows.POLICIES, request, pb.GetPolicyResponse, consistency, timeout)
+            flows.get(self._shared, flows.POLICIES, request, pb.GetPolicyResponse, consistency, timeout)
         )
 
     async def list_policies(
@@ -134,7 +134,7 @@ class AsyncAccessCalls(AsyncRunner):
         """
         request = pb.ListPoliciesRequest(page_size=page_size)
         while True:
-            page = flows.page(self._rules, flows.POLICIES, request, pb.ListPoliciesResponse, consistency, timeout)
+            page = flows.page(self._shared, flows.POLICIES, request, pb.ListPoliciesResponse, consistency, timeout)
             found, request.page_token = await self._run(page)
             for each in found:
                 yield each
@@ -171,7 +171,7 @@ class AsyncAccessCalls(AsyncRunner):
             principals=validate_principals(principals),
             policies=map(flows.POLICIES.named, policies),
         )
-        return await self._run(flows.change(self._rules, flows.ROLES, request, pb.CreateRoleResponse, timeout))
+        return await self._run(flows.change(self._shared, flows.ROLES, request, pb.CreateRoleResponse, timeout))
 
     async def update_role(
         self,
@@ -207,7 +207,7 @@ class AsyncAccessCalls(AsyncRunner):
             principals=validate_principals(principals),
             policies=map(flows.POLICIES.named, policies),
         )
-        return await self._run(flows.change(self._rules, flows.ROLES, request, pb.UpdateRoleResponse, timeout))
+        return await self._run(flows.change(self._shared, flows.ROLES, request, pb.UpdateRoleResponse, timeout))
 
     async def delete_role(
         self,
@@ -233,7 +233,7 @@ class AsyncAccessCalls(AsyncRunner):
         """
         name = flows.ROLES.named(role)
         request = pb.DeleteRoleRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
-        return await self._run(flows.delete(self._rules, request, pb.DeleteRoleResponse, timeout))
+        return await self._run(flows.delete(self._shared, request, pb.DeleteRoleResponse, timeout))
 
     async def get_role(
         self, role: str | AccessRole, *, consistency: Consistency | None = None, timeout: float | None = None
@@ -248,7 +248,7 @@ class AsyncAccessCalls(AsyncRunner):
         """
         request = pb.GetRoleRequest(name=flows.ROLES.named(role))
         return await self._run(
-            flows.get(self._rules, flows.ROLES, request, pb.GetRoleResponse, consistency, timeout)
+            flows.get(self._shared, flows.ROLES, request, pb.GetRoleResponse, consistency, timeout)
         )
 
     async def list_roles(
@@ -261,7 +261,7 @@ class AsyncAccessCalls(AsyncRunner):
         """
         request = pb.ListRolesRequest(page_size=page_size)
         while True:
-            page = flows.page(self._rules, flows.ROLES, request, pb.ListRolesResponse, consistency, timeout)
+            page = flows.page(self._shared, flows.ROLES, request, pb.ListRolesResponse, consistency, timeout)
             found, request.page_token = await self._run(page)
             for each in found:
                 yield each

@@ -1,7 +1,7 @@
 """Approvals by a second person."""
 
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.flows import approvals as flows
+from qkms_client.flows.access import approvals as flows
 from qkms_client.types.access import Approval
 
 
@@ -18,7 +18,7 @@ class AsyncApprovalCalls(AsyncRunner):
             PermissionDenied: You are no approver, the request is your own, or it no longer waits.
         """
         node = self._check_node(flows.read_node(approval_id))
-        return await self._run(flows.decide(self._rules, node, approval_id, None, timeout))
+        return await self._run(flows.decide(self._shared, node, approval_id, None, timeout))
 
     async def approve(self, approval_id: str, *, refuse: bool = False, timeout: float | None = None) -> Approval:
         """Lets another person's request run once. Read it with `get_approval` first.
@@ -31,4 +31,4 @@ class AsyncApprovalCalls(AsyncRunner):
             PermissionDenied: As for `get_approval`, or somebody has already decided otherwise.
         """
         node = self._check_node(flows.read_node(approval_id))
-        return await self._run(flows.decide(self._rules, node, approval_id, not refuse, timeout))
+        return await self._run(flows.decide(self._shared, node, approval_id, not refuse, timeout))

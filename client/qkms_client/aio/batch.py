@@ -6,7 +6,7 @@ from typing import TypeVar
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.batch import Item
 from qkms_client.errors import QkmsError
-from qkms_client.flows import batch as flows
+from qkms_client.flows.crypto import batch as flows
 
 T = TypeVar("T")
 
@@ -36,4 +36,4 @@ class AsyncBatchCalls(AsyncRunner):
             >>> [type(result).__name__ for result in results]
             ['Encrypted', 'KeyNotFound']
         """
-        return await self._run(flows.run([item.flow(self._batch_rules, timeout) for item in items]))
+        return await self._run(flows.run([item.flow(self._batch_shared, timeout) for item in items]))

@@ -4,8 +4,8 @@ from uuid import UUID
 
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.errors import QkmsError, Unavailable
-from qkms_client.flows import cluster as flows
-from qkms_client.transport.client_state import new_request_id
+from qkms_client.flows.cluster import status as flows
+from qkms_client.transport.base_client import new_request_id
 from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
 
 
@@ -18,7 +18,7 @@ class AsyncClusterCalls(AsyncRunner):
         Args:
             node: The id of the member to ask; by default, any healthy one.
         """
-        return await self._run(flows.status(self._rules, self._check_node(node), timeout))
+        return await self._run(flows.status(self._shared, self._check_node(node), timeout))
 
     async def status_of_all(self, *, timeout: float | None = None) -> dict[str, NodeStatus | QkmsError]:
         """Returns the status of every node in the profile and of every other member, or the error of its call.
@@ -34,13 +34,13 @@ class AsyncClusterCalls(AsyncRunner):
             if not nodes.get(node, True):
                 return Unavailable(f"{node} has been added, but has not joined yet")
             try:
-                return await self._run(flows.status(self._rules, node, limit, hurried=hurried))
+                return await self._run(flows.status(self._shared, node, limit, hurried=hurried))
             except QkmsError as error:
                 return error
 
         found: dict[str, NodeStatus | QkmsError] = {}
         while True:  # A status may name further members.
-            nodes = await self._run(flows.list_known_nodes(self._rules))
+            nodes = await self._run(flows.list_known_nodes(self._shared))
             new = [node for node in nodes if node not in found]
             if not new and hurried:
                 new = flows.list_overdue(found, self.endpoints)
@@ -60,7 +60,7 @@ class AsyncClusterCalls(AsyncRunner):
                 is the time limit of one attempt.
         """
         limit = self.profile.attempt_timeout_s if timeout is None else timeout
-        return await self._run(flows.list_nodes(self._rules, limit))
+        return await self._run(flows.list_nodes(self._shared, limit))
 
     async def list_links(self, node: str | None = None, *, timeout: float | None = None) -> list[Link]:
         """Returns the QKD links of a node.
@@ -68,7 +68,7 @@ class AsyncClusterCalls(AsyncRunner):
         Args:
             node: The id of the member to ask; by default, any healthy one.
         """
-        return await self._run(flows.list_links(self._rules, self._check_node(node), timeout))
+        return await self._run(flows.list_links(self._shared, self._check_node(node), timeout))
 
     async def list_link_alarms(
         self, node: str | None = None, *, history: bool = False, timeout: float | None = None
@@ -79,7 +79,7 @@ class AsyncClusterCalls(AsyncRunner):
             node: The id of the member to ask; by default, any healthy one.
             history: Returns every recorded change of every alarm instead, the oldest first.
         """
-        flow = flows.list_link_alarms(self._rules, self._check_node(node), history=history, timeout=timeout)
+        flow = flows.list_link_alarms(self._shared, self._check_node(node), history=history, timeout=timeout)
         return await self._run(flow)
 
     async def list_link_samples(self, node: str, peer: str, *, timeout: float | None = None) -> list[LinkSample]:
@@ -92,7 +92,7 @@ class AsyncClusterCalls(AsyncRunner):
         Raises:
             LinkNotFound: There is no such link.
         """
-        return await self._run(flows.list_link_samples(self._rules, self._check_node(node), peer, timeout))
+        return await self._run(flows.list_link_samples(self._shared, self._check_node(node), peer, timeout))
 
     async def reset_link_baseline(
         self, node: str, peer: str, *, kme: str = "", timeout: float | None = None
@@ -112,7 +112,7 @@ class AsyncClusterCalls(AsyncRunner):
         Raises:
             LinkNotFound: There is no such link.
         """
-        return await self._run(flows.reset_link_baseline(self._rules, self._check_node(node), peer, kme, timeout))
+        return await self._run(flows.reset_link_baseline(self._shared, self._check_node(node), peer, kme, timeout))
 
     async def rotate_root(
         self,
@@ -132,4 +132,6 @@ class AsyncClusterCalls(AsyncRunner):
             EpochConflict: The active epoch is not the expected one.
             StoreExhausted: The KME has too few QKD keys.
         """
-        return await self._run(flows.rotate_root(self._rules, new_request_id(request_id), expected_epoch, timeout))
+        return await self._run(
+            flows.rotate_root(self._shared, new_request_id(request_id), expected_epoch, timeout)
+        )

@@ -5,7 +5,7 @@ from contextlib import aclosing
 
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.consistency import Consistency
-from qkms_client.flows import crypto as flows
+from qkms_client.flows.crypto import encryption as flows
 from qkms_client.types import Encrypted, Key, Rewrapped
 from qkms_client.types.arguments import Octets
 from qkms_client.types.secret import DataKey, Decrypted, DerivedKey
@@ -51,7 +51,7 @@ class AsyncCryptoCalls(AsyncRunner):
             b'4111'
         """
         return await self._run(
-            flows.encrypt(self._rules, key, plaintext, context, aad, consistency, timeout, correlation_id)
+            flows.encrypt(self._shared, key, plaintext, context, aad, consistency, timeout, correlation_id)
         )
 
     async def decrypt(
@@ -91,7 +91,7 @@ class AsyncCryptoCalls(AsyncRunner):
         """
         return await self._run(
             flows.decrypt(
-                self._rules, key, ciphertext, version, context, aad, consistency, timeout, correlation_id
+                self._shared, key, ciphertext, version, context, aad, consistency, timeout, correlation_id
             )
         )
 
@@ -128,7 +128,7 @@ class AsyncCryptoCalls(AsyncRunner):
             >>> new.source_version, new.version
             (1, 2)
         """
-        return await self._run(flows.rewrap(self._rules, key, ciphertext, context, aad, consistency, timeout))
+        return await self._run(flows.rewrap(self._shared, key, ciphertext, context, aad, consistency, timeout))
 
     async def rewrap_all(
         self,
@@ -195,7 +195,7 @@ class AsyncCryptoCalls(AsyncRunner):
             True
         """
         return await self._run(
-            flows.generate_data_key(self._rules, key, context, without_plaintext, consistency, timeout)
+            flows.generate_data_key(self._shared, key, context, without_plaintext, consistency, timeout)
         )
 
     async def derive_key(
@@ -227,7 +227,7 @@ class AsyncCryptoCalls(AsyncRunner):
             >>> first.key == again.key
             True
         """
-        return await self._run(flows.derive_key(self._rules, key, context, version, length, consistency, timeout))
+        return await self._run(flows.derive_key(self._shared, key, context, version, length, consistency, timeout))
 
     async def random_bytes(self, length: int, *, timeout: float | None = None) -> bytes:
         """Returns random bytes from the operating system of a node.
@@ -242,4 +242,4 @@ class AsyncCryptoCalls(AsyncRunner):
             >>> len(await kms.random_bytes(16))
             16
         """
-        return await self._run(flows.random_bytes(self._rules, length, timeout))
+        return await self._run(flows.random_bytes(self._shared, length, timeout))

@@ -184,7 +184,7 @@ class AsyncFileCalls(AsyncCryptoCalls):
             return RewrappedFile(new, results[first].version, first.version, bool(changed), kept, links)
 
     def _choose_timeout(self, timeout: float | None) -> float:
-        return self._rules.timeout if timeout is None else timeout
+        return self._shared.timeout if timeout is None else timeout
 
     async def _require_key(self, key: str, deadline: Deadline) -> None:
         """Raises if the key does not exist, or the caller may not decrypt with it. Needs no other permission."""

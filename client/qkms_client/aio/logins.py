@@ -1,8 +1,8 @@
 """Logins with a platform's token."""
 
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.flows import logins as flows
-from qkms_client.login import LoginResult
+from qkms_client.flows.access import logins as flows
+from qkms_client.profile.login import LoginResult
 
 
 class AsyncLoginCalls(AsyncRunner):
@@ -19,4 +19,4 @@ class AsyncLoginCalls(AsyncRunner):
             Unavailable: No node has completed the login in time.
             ProfileInvalid: There is no token, or the profile has a certificate instead of a login.
         """
-        return (await self._run(flows.require_login(self._rules, timeout))).result
+        return (await self._run(flows.require_login(self._shared, timeout))).result

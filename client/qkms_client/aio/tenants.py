@@ -8,8 +8,8 @@ from qkms.v1 import policy_pb2 as pb
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.codec.validation import validate_principal, validate_principals
 from qkms_client.consistency import Consistency, duration
-from qkms_client.flows import policy as flows
-from qkms_client.transport.client_state import new_request_id
+from qkms_client.flows.access import policy as flows
+from qkms_client.transport.base_client import new_request_id
 from qkms_client.types import names
 from qkms_client.types.access import Explanation, Grant, Tenant
 from qkms_client.types.enums import Grade
@@ -53,7 +53,9 @@ class AsyncTenantCalls(AsyncRunner):
             max_versions=max_versions,
             max_sessions=max_sessions,
         )
-        return await self._run(flows.change(self._rules, flows.TENANTS, request, pb.CreateTenantResponse, timeout))
+        return await self._run(
+            flows.change(self._shared, flows.TENANTS, request, pb.CreateTenantResponse, timeout)
+        )
 
     async def update_tenant(
         self,
@@ -94,7 +96,9 @@ class AsyncTenantCalls(AsyncRunner):
             max_versions=max_versions,
             max_sessions=max_sessions,
         )
-        return await self._run(flows.change(self._rules, flows.TENANTS, request, pb.UpdateTenantResponse, timeout))
+        return await self._run(
+            flows.change(self._shared, flows.TENANTS, request, pb.UpdateTenantResponse, timeout)
+        )
 
     async def delete_tenant(
         self,
@@ -120,7 +124,7 @@ class AsyncTenantCalls(AsyncRunner):
         """
         name = flows.TENANTS.named(tenant)
         request = pb.DeleteTenantRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
-        return await self._run(flows.delete(self._rules, request, pb.DeleteTenantResponse, timeout))
+        return await self._run(flows.delete(self._shared, request, pb.DeleteTenantResponse, timeout))
 
     async def get_tenant(
         self, tenant: str | Tenant, *, consistency: Consistency | None = None, timeout: float | None = None
@@ -135,7 +139,7 @@ class AsyncTenantCalls(AsyncRunner):
         """
         request = pb.GetTenantRequest(name=flows.TENANTS.named(tenant))
         return await self._run(
-            flows.get(self._rules, flows.TENANTS, request, pb.GetTenantResponse, consistency, timeout)
+            flows.get(self._shared, flows.TENANTS, request, pb.GetTenantResponse, consistency, timeout)
         )
 
     async def list_tenants(
@@ -148,7 +152,7 @@ class AsyncTenantCalls(AsyncRunner):
         """
         request = pb.ListTenantsRequest(page_size=page_size)
         while True:
-            page = flows.page(self._rules, flows.TENANTS, request, pb.ListTenantsResponse, consistency, timeout)
+            page = flows.page(self._shared, flows.TENANTS, request, pb.ListTenantsResponse, consistency, timeout)
             found, request.page_token = await self._run(page)
             for each in found:
                 yield each
@@ -193,7 +197,7 @@ class AsyncTenantCalls(AsyncRunner):
             context_keys=context_keys,
             ttl=duration(ttl),
         )
-        return await self._run(flows.change(self._rules, flows.GRANTS, request, pb.CreateGrantResponse, timeout))
+        return await self._run(flows.change(self._shared, flows.GRANTS, request, pb.CreateGrantResponse, timeout))
 
     async def revoke_grant(
         self, grant: str | Grant, *, request_id: str | UUID | None = None, timeout: float | None = None
@@ -210,7 +214,7 @@ class AsyncTenantCalls(AsyncRunner):
             GrantNotFound: The grant does not exist.
         """
         request = pb.RevokeGrantRequest(request_id=new_request_id(request_id), name=flows.GRANTS.named(grant))
-        return await self._run(flows.delete(self._rules, request, pb.RevokeGrantResponse, timeout))
+        return await self._run(flows.delete(self._shared, request, pb.RevokeGrantResponse, timeout))
 
     async def list_grants(
         self, *, page_size: int = 100, consistency: Consistency | None = None, timeout: float | None = None
@@ -222,7 +226,7 @@ class AsyncTenantCalls(AsyncRunner):
         """
         request = pb.ListGrantsRequest(page_size=page_size)
         while True:
-            page = flows.page(self._rules, flows.GRANTS, request, pb.ListGrantsResponse, consistency, timeout)
+            page = flows.page(self._shared, flows.GRANTS, request, pb.ListGrantsResponse, consistency, timeout)
             found, request.page_token = await self._run(page)
             for each in found:
                 yield each
@@ -250,5 +254,5 @@ class AsyncTenantCalls(AsyncRunner):
             grade: The grade of the version that the call would use.
         """
         return await self._run(
-            flows.explain_policy(self._rules, principal, action, key, context_keys, grade, consistency, timeout)
+            flows.explain_policy(self._shared, principal, action, key, context_keys, grade, consistency, timeout)
         )

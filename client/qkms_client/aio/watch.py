@@ -7,7 +7,7 @@ from typing import Self
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.aio.stream import AsyncStream
 from qkms_client.errors import ClientClosed
-from qkms_client.flows.watch import WatchState
+from qkms_client.flows.keys.watch import WatchState
 from qkms_client.types import KeyEvent
 
 

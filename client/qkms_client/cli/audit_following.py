@@ -25,7 +25,7 @@ from qkms.fs.bounded import read_file
 from qkms_client.cli.audit_reading import format_json
 from qkms_client.cli.output import warn
 from qkms_client.errors import HistoryCompacted, ProfileInvalid, Retryable
-from qkms_client.flows.audit_backwards import position_of
+from qkms_client.flows.audit.backwards import position_of
 from qkms_client.sync.client import Client
 from qkms_client.types.access import AuditChain, AuditRecord
 

@@ -11,7 +11,7 @@ from qkms.audit import fields_of
 from qkms.plurals import count_of
 from qkms_client.cli.progress import Progress
 from qkms_client.errors import HistoryCompacted
-from qkms_client.flows.audit_backwards import position_of
+from qkms_client.flows.audit.backwards import position_of
 from qkms_client.sync.client import Client
 from qkms_client.types.access import AuditChain, AuditRecord
 

@@ -8,7 +8,7 @@ from datetime import datetime
 from qkms.rpc_facts import Kind
 from qkms.v1.rpc_table import RPCS
 from qkms_client.errors import QkmsError
-from qkms_client.flows.audit_merge import AuditMerge
+from qkms_client.flows.audit.merge import AuditMerge
 from qkms_client.types.access import AuditChain, AuditRecord
 
 _ROUTINE_READS = [name for name, rpc in RPCS.items() if rpc.kind is Kind.ROUTINE_READ]

@@ -11,7 +11,7 @@ from qkms_client.console.layout import heading, listing, page_layout, shown
 from qkms_client.console.live import Live, follow
 from qkms_client.console.monitor import Monitor
 from qkms_client.console.view import View
-from qkms_client.root_path import name_epochs
+from qkms_client.descriptions.roots import name_epochs
 from qkms_client.types import HistoryCause, Member, NodeStatus, Role
 from qkms_client.types.roots import RecoveryInfo
 from qkms_client.verdict.checks import describe_duration

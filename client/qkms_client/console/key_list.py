@@ -10,8 +10,8 @@ from qkms_client.console.layout import MAX_ROWS, PAGE, first, page_layout, shown
 from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
 from qkms_client.console.new_key import open_new_key_dialog
+from qkms_client.descriptions.keys import describe_state, is_fixed, name_deletion
 from qkms_client.errors import QkmsError
-from qkms_client.key_facts import describe_state, is_fixed, name_deletion
 from qkms_client.types import Key, KeyState, VersionState
 
 _LINK = """<q-td :props="props">

@@ -10,7 +10,7 @@ from qkms_client.console.changes import buttons, of_key, of_version
 from qkms_client.console.layout import PAGE, heading, legend, page_layout, shown
 from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
-from qkms_client.key_facts import describe_state, list_facts
+from qkms_client.descriptions.keys import describe_state, list_facts
 from qkms_client.types import Key, KeyVersion, VersionState
 from qkms_client.types.algorithms import ENCRYPTION, WITH_PUBLIC_KEY
 

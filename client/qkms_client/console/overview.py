@@ -3,12 +3,19 @@
 from nicegui import ui
 
 from qkms.plurals import count_of
-from qkms_client import root_path
 from qkms_client.console import site_map
 from qkms_client.console.layout import heading, legend, listing, page_layout
 from qkms_client.console.live import follow
 from qkms_client.console.monitor import Monitor
 from qkms_client.console.view import View
+from qkms_client.descriptions.roots import (
+    COLUMNS,
+    LEGEND,
+    describe_attempt,
+    describe_hop,
+    describe_path,
+    describe_recovery_copy,
+)
 from qkms_client.types import RootEpoch
 
 
@@ -33,7 +40,7 @@ def root_text(view: View) -> str:
         return "Unknown until a node responds."
     root = status.active_root
     if root is None:
-        why = "; ".join(filter(None, (root_path.describe_attempt(status), status.seeding)))
+        why = "; ".join(filter(None, (describe_attempt(status), status.seeding)))
         return f"{why[0].upper()}{why[1:]}."
     count = len(root.qkd_key_ids)
     basis = count_of(count, "QKD key") if count else "no QKD keys"
@@ -46,16 +53,16 @@ def root_text(view: View) -> str:
 
 def _read_path(view: View) -> tuple[RootEpoch | None, str]:
     status = view.reference
-    return (status.active_root, root_path.describe_recovery_copy(status)) if status else (None, "")
+    return (status.active_root, describe_recovery_copy(status)) if status else (None, "")
 
 
 def _show_path(path: tuple[RootEpoch | None, str]) -> None:
     root, recovery_copy = path
     if root is None:
         return
-    ui.label(root_path.describe_path(root))
+    ui.label(describe_path(root))
     if root.path:
-        listing(root_path.COLUMNS, list(map(root_path.describe_hop, root.path)))
-        ui.label(root_path.LEGEND).classes("text-caption opacity-70")
+        listing(COLUMNS, list(map(describe_hop, root.path)))
+        ui.label(LEGEND).classes("text-caption opacity-70")
     if recovery_copy:
         ui.label(recovery_copy).classes("text-weight-medium")

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from qkms_client.formats.jwk import load_public_key
 from qkms_client.types import PublicKey
 from qkms_client.types.arguments import Octets
+from qkms_client.types.jwk import load_public_key
 
 MAX_CONTEXT_BYTES = 255
 _MU_BYTES = 64

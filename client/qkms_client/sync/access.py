@@ -8,9 +8,9 @@ from qkms.v1 import policy_pb2 as pb
 from qkms_client.codec.decode_access import encode_rules
 from qkms_client.codec.validation import validate_principals, validate_rules
 from qkms_client.consistency import Consistency
-from qkms_client.flows import policy as flows
+from qkms_client.flows.access import policy as flows
 from qkms_client.sync.runner import Runner
-from qkms_client.transport.client_state import new_request_id
+from qkms_client.transport.base_client import new_request_id
 from qkms_client.types.access import AccessRole, Policy, Rule
 
 
@@ -43,7 +43,7 @@ class AccessCalls(Runner):
             description=description,
             rules=encode_rules(validate_rules(rules)),
         )
-        return self._run(flows.change(self._rules, flows.POLICIES, request, pb.CreatePolicyResponse, timeout))
+        return self._run(flows.change(self._shared, flows.POLICIES, request, pb.CreatePolicyResponse, timeout))
 
     def update_policy(
         self,
@@ -76,7 +76,7 @@ class AccessCalls(Runner):
             description=description,
             rules=encode_rules(validate_rules(rules)),
         )
-        return self._run(flows.change(self._rules, flows.POLICIES, request, pb.UpdatePolicyResponse, timeout))
+        return self._run(flows.change(self._shared, flows.POLICIES, request, pb.UpdatePolicyResponse, timeout))
 
     def delete_policy(
         self,
@@ -103,7 +103,7 @@ class AccessCalls(Runner):
         """
         name = flows.POLICIES.named(policy)
         request = pb.DeletePolicyRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
-        return self._run(flows.delete(self._rules, request, pb.DeletePolicyResponse, timeout))
+        return self._run(flows.delete(self._shared, request, pb.DeletePolicyResponse, timeout))
 
     def get_policy(
         self, policy: str | Policy, *, consistency: Consistency | None = None, timeout: float | None = None
@@ -118,7 +118,7 @@ class AccessCalls(Runner):
         """
         request = pb.GetPolicyRequest(name=flows.POLICIES.named(policy))
         return self._run(
-            flows.get(self._rules, flows.POLICIES, request, pb.GetPolicyResponse, consistency, timeout)
+            flows.get(self._shared, flows.POLICIES, request, pb.GetPolicyResponse, consistency, timeout)
         )
 
     def list_policies(
@@ -131,7 +131,7 @@ class AccessCalls(Runner):
         """
         request = pb.ListPoliciesRequest(page_size=page_size)
         while True:
-            page = flows.page(self._rules, flows.POLICIES, request, pb.ListPoliciesResponse, consistency, timeout)
+            page = flows.page(self._shared, flows.POLICIES, request, pb.ListPoliciesResponse, consistency, timeout)
             found, request.page_token = self._run(page)
             yield from found
             if not request.page_token:
@@ -167,7 +167,7 @@ class AccessCalls(Runner):
             principals=validate_principals(principals),
             policies=map(flows.POLICIES.named, policies),
         )
-        return self._run(flows.change(self._rules, flows.ROLES, request, pb.CreateRoleResponse, timeout))
+        return self._run(flows.change(self._shared, flows.ROLES, request, pb.CreateRoleResponse, timeout))
 
     def update_role(
         self,
@@ -203,7 +203,7 @@ class AccessCalls(Runner):
             principals=validate_principals(principals),
             policies=map(flows.POLICIES.named, policies),
         )
-        return self._run(flows.change(self._rules, flows.ROLES, request, pb.UpdateRoleResponse, timeout))
+        return self._run(flows.change(self._shared, flows.ROLES, request, pb.UpdateRoleResponse, timeout))
 
     def delete_role(
         self,
@@ -229,7 +229,7 @@ class AccessCalls(Runner):
         """
         name = flows.ROLES.named(role)
         request = pb.DeleteRoleRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
-        return self._run(flows.delete(self._rules, request, pb.DeleteRoleResponse, timeout))
+        return self._run(flows.delete(self._shared, request, pb.DeleteRoleResponse, timeout))
 
     def get_role(
         self, role: str | AccessRole, *, consistency: Consistency | None = None, timeout: float | None = None
@@ -243,7 +243,7 @@ class AccessCalls(Runner):
             RoleNotFound: The role does not exist.
         """
         request = pb.GetRoleRequest(name=flows.ROLES.named(role))
-        return self._run(flows.get(self._rules, flows.ROLES, request, pb.GetRoleResponse, consistency, timeout))
+        return self._run(flows.get(self._shared, flows.ROLES, request, pb.GetRoleResponse, consistency, timeout))
 
     def list_roles(
         self, *, page_size: int = 100, consistency: Consistency | None = None, timeout: float | None = None
@@ -255,7 +255,7 @@ class AccessCalls(Runner):
         """
         request = pb.ListRolesRequest(page_size=page_size)
         while True:
-            page = flows.page(self._rules, flows.ROLES, request, pb.ListRolesResponse, consistency, timeout)
+            page = flows.page(self._shared, flows.ROLES, request, pb.ListRolesResponse, consistency, timeout)
             found, request.page_token = self._run(page)
             yield from found
             if not request.page_token:

@@ -1,7 +1,7 @@
 """Approvals by a second person."""
 
 # Generated from aio/approvals.py by `make sync-client`: edit that file.
-from qkms_client.flows import approvals as flows
+from qkms_client.flows.access import approvals as flows
 from qkms_client.sync.runner import Runner
 from qkms_client.types.access import Approval
 
@@ -19,7 +19,7 @@ class ApprovalCalls(Runner):
             PermissionDenied: You are no approver, the request is your own, or it no longer waits.
         """
         node = self._check_node(flows.read_node(approval_id))
-        return self._run(flows.decide(self._rules, node, approval_id, None, timeout))
+        return self._run(flows.decide(self._shared, node, approval_id, None, timeout))
 
     def approve(self, approval_id: str, *, refuse: bool = False, timeout: float | None = None) -> Approval:
         """Lets another person's request run once. Read it with `get_approval` first.
@@ -32,4 +32,4 @@ class ApprovalCalls(Runner):
             PermissionDenied: As for `get_approval`, or somebody has already decided otherwise.
         """
         node = self._check_node(flows.read_node(approval_id))
-        return self._run(flows.decide(self._rules, node, approval_id, not refuse, timeout))
+        return self._run(flows.decide(self._shared, node, approval_id, not refuse, timeout))

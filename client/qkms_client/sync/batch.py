@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from qkms_client.batch import Item
 from qkms_client.errors import QkmsError
-from qkms_client.flows import batch as flows
+from qkms_client.flows.crypto import batch as flows
 from qkms_client.sync.runner import Runner
 
 T = TypeVar("T")
@@ -37,4 +37,4 @@ class BatchCalls(Runner):
             >>> [type(result).__name__ for result in results]
             ['Encrypted', 'KeyNotFound']
         """
-        return self._run(flows.run([item.flow(self._batch_rules, timeout) for item in items]))
+        return self._run(flows.run([item.flow(self._batch_shared, timeout) for item in items]))

@@ -88,7 +88,7 @@ class Client(
     @property
     def principal(self) -> str:
         """The identity in the client's certificate. Logs in if the client must, and has not yet."""
-        if self._rules.login is not None and self._rules.login.identity is None:
+        if self._shared.login is not None and self._shared.login.identity is None:
             self.login()
         return super().principal
 

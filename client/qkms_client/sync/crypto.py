@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 
 from qkms_client.consistency import Consistency
-from qkms_client.flows import crypto as flows
+from qkms_client.flows.crypto import encryption as flows
 from qkms_client.sync.runner import Runner
 from qkms_client.types import Encrypted, Key, Rewrapped
 from qkms_client.types.arguments import Octets
@@ -52,7 +52,7 @@ class CryptoCalls(Runner):
             b'4111'
         """
         return self._run(
-            flows.encrypt(self._rules, key, plaintext, context, aad, consistency, timeout, correlation_id)
+            flows.encrypt(self._shared, key, plaintext, context, aad, consistency, timeout, correlation_id)
         )
 
     def decrypt(
@@ -92,7 +92,7 @@ class CryptoCalls(Runner):
         """
         return self._run(
             flows.decrypt(
-                self._rules, key, ciphertext, version, context, aad, consistency, timeout, correlation_id
+                self._shared, key, ciphertext, version, context, aad, consistency, timeout, correlation_id
             )
         )
 
@@ -129,7 +129,7 @@ class CryptoCalls(Runner):
             >>> new.source_version, new.version
             (1, 2)
         """
-        return self._run(flows.rewrap(self._rules, key, ciphertext, context, aad, consistency, timeout))
+        return self._run(flows.rewrap(self._shared, key, ciphertext, context, aad, consistency, timeout))
 
     def rewrap_all(
         self,
@@ -195,7 +195,7 @@ class CryptoCalls(Runner):
             True
         """
         return self._run(
-            flows.generate_data_key(self._rules, key, context, without_plaintext, consistency, timeout)
+            flows.generate_data_key(self._shared, key, context, without_plaintext, consistency, timeout)
         )
 
     def derive_key(
@@ -227,7 +227,7 @@ class CryptoCalls(Runner):
             >>> first.key == again.key
             True
         """
-        return self._run(flows.derive_key(self._rules, key, context, version, length, consistency, timeout))
+        return self._run(flows.derive_key(self._shared, key, context, version, length, consistency, timeout))
 
     def random_bytes(self, length: int, *, timeout: float | None = None) -> bytes:
         """Returns random bytes from the operating system of a node.
@@ -242,4 +242,4 @@ class CryptoCalls(Runner):
             >>> len(kms.random_bytes(16))
             16
         """
-        return self._run(flows.random_bytes(self._rules, length, timeout))
+        return self._run(flows.random_bytes(self._shared, length, timeout))

@@ -1,8 +1,8 @@
 """Logins with a platform's token."""
 
 # Generated from aio/logins.py by `make sync-client`: edit that file.
-from qkms_client.flows import logins as flows
-from qkms_client.login import LoginResult
+from qkms_client.flows.access import logins as flows
+from qkms_client.profile.login import LoginResult
 from qkms_client.sync.runner import Runner
 
 
@@ -20,4 +20,4 @@ class LoginCalls(Runner):
             Unavailable: No node has completed the login in time.
             ProfileInvalid: There is no token, or the profile has a certificate instead of a login.
         """
-        return (self._run(flows.require_login(self._rules, timeout))).result
+        return (self._run(flows.require_login(self._shared, timeout))).result

@@ -8,9 +8,9 @@ from uuid import UUID
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.codec.validation import validate_principal, validate_principals
 from qkms_client.consistency import Consistency, duration
-from qkms_client.flows import policy as flows
+from qkms_client.flows.access import policy as flows
 from qkms_client.sync.runner import Runner
-from qkms_client.transport.client_state import new_request_id
+from qkms_client.transport.base_client import new_request_id
 from qkms_client.types import names
 from qkms_client.types.access import Explanation, Grant, Tenant
 from qkms_client.types.enums import Grade
@@ -54,7 +54,7 @@ class TenantCalls(Runner):
             max_versions=max_versions,
             max_sessions=max_sessions,
         )
-        return self._run(flows.change(self._rules, flows.TENANTS, request, pb.CreateTenantResponse, timeout))
+        return self._run(flows.change(self._shared, flows.TENANTS, request, pb.CreateTenantResponse, timeout))
 
     def update_tenant(
         self,
@@ -95,7 +95,7 @@ class TenantCalls(Runner):
             max_versions=max_versions,
             max_sessions=max_sessions,
         )
-        return self._run(flows.change(self._rules, flows.TENANTS, request, pb.UpdateTenantResponse, timeout))
+        return self._run(flows.change(self._shared, flows.TENANTS, request, pb.UpdateTenantResponse, timeout))
 
     def delete_tenant(
         self,
@@ -121,7 +121,7 @@ class TenantCalls(Runner):
         """
         name = flows.TENANTS.named(tenant)
         request = pb.DeleteTenantRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
-        return self._run(flows.delete(self._rules, request, pb.DeleteTenantResponse, timeout))
+        return self._run(flows.delete(self._shared, request, pb.DeleteTenantResponse, timeout))
 
     def get_tenant(
         self, tenant: str | Tenant, *, consistency: Consistency | None = None, timeout: float | None = None
@@ -136,7 +136,7 @@ class TenantCalls(Runner):
         """
         request = pb.GetTenantRequest(name=flows.TENANTS.named(tenant))
         return self._run(
-            flows.get(self._rules, flows.TENANTS, request, pb.GetTenantResponse, consistency, timeout)
+            flows.get(self._shared, flows.TENANTS, request, pb.GetTenantResponse, consistency, timeout)
         )
 
     def list_tenants(
@@ -149,7 +149,7 @@ class TenantCalls(Runner):
         """
         request = pb.ListTenantsRequest(page_size=page_size)
         while True:
-            page = flows.page(self._rules, flows.TENANTS, request, pb.ListTenantsResponse, consistency, timeout)
+            page = flows.page(self._shared, flows.TENANTS, request, pb.ListTenantsResponse, consistency, timeout)
             found, request.page_token = self._run(page)
             yield from found
             if not request.page_token:
@@ -193,7 +193,7 @@ class TenantCalls(Runner):
             context_keys=context_keys,
             ttl=duration(ttl),
         )
-        return self._run(flows.change(self._rules, flows.GRANTS, request, pb.CreateGrantResponse, timeout))
+        return self._run(flows.change(self._shared, flows.GRANTS, request, pb.CreateGrantResponse, timeout))
 
     def revoke_grant(
         self, grant: str | Grant, *, request_id: str | UUID | None = None, timeout: float | None = None
@@ -210,7 +210,7 @@ class TenantCalls(Runner):
             GrantNotFound: The grant does not exist.
         """
         request = pb.RevokeGrantRequest(request_id=new_request_id(request_id), name=flows.GRANTS.named(grant))
-        return self._run(flows.delete(self._rules, request, pb.RevokeGrantResponse, timeout))
+        return self._run(flows.delete(self._shared, request, pb.RevokeGrantResponse, timeout))
 
     def list_grants(
         self, *, page_size: int = 100, consistency: Consistency | None = None, timeout: float | None = None
@@ -222,7 +222,7 @@ class TenantCalls(Runner):
         """
         request = pb.ListGrantsRequest(page_size=page_size)
         while True:
-            page = flows.page(self._rules, flows.GRANTS, request, pb.ListGrantsResponse, consistency, timeout)
+            page = flows.page(self._shared, flows.GRANTS, request, pb.ListGrantsResponse, consistency, timeout)
             found, request.page_token = self._run(page)
             yield from found
             if not request.page_token:
@@ -249,5 +249,5 @@ class TenantCalls(Runner):
             grade: The grade of the version that the call would use.
         """
         return self._run(
-            flows.explain_policy(self._rules, principal, action, key, context_keys, grade, consistency, timeout)
+            flows.explain_policy(self._shared, principal, action, key, context_keys, grade, consistency, timeout)
         )

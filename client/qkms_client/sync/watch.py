@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Self
 
 from qkms_client.errors import ClientClosed
-from qkms_client.flows.watch import WatchState
+from qkms_client.flows.keys.watch import WatchState
 from qkms_client.sync.runner import Runner
 from qkms_client.sync.stream import Stream
 from qkms_client.types import KeyEvent

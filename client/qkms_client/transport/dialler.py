@@ -19,10 +19,10 @@ import grpc
 
 from qkms.v1 import cluster_pb2
 from qkms_client.errors import PermissionDenied, QkmsError
+from qkms_client.transport.base_client import BaseClient
 from qkms_client.transport.calls.call import fetch_endpoints
 from qkms_client.transport.channels.balancers import met_unknown_server
 from qkms_client.transport.channels.connections import Connections, is_connection_error
-from qkms_client.transport.client_state import ClientState
 from qkms_client.transport.failures.status import NotSent
 from qkms_client.transport.flow import Event, Flow, Send
 from qkms_client.transport.members.node import NEVER, Node, Port
@@ -68,7 +68,7 @@ Dialling: TypeAlias = Generator[Probe | Transmit | Share, Event, T]
 """A step that raises NotSent has that as the error of its event."""
 
 
-class Dialler(ClientState, ABC):
+class Dialler(BaseClient, ABC):
     """The connections of a client."""
 
     def _begin_dialling(self) -> None:
@@ -86,16 +86,16 @@ class Dialler(ClientState, ABC):
 
     def _take_expired(self, now: float) -> list[Any]:
         self._look_for_changes(now)
-        return self._connections.take_expired(self._rules.nodes, now, self.profile.timeout_s)
+        return self._connections.take_expired(self._shared.nodes, now, self.profile.timeout_s)
 
     def _find_node(self, name: str, address: str, now: float) -> Node:
         """Looks for a changed profile, and returns a node's record. Raises NotSent if it is gone or has moved.
 
         `address` is the one that the caller has checked; by default, the node's address until now.
         """
-        address = address or self._rules.nodes[name].address
+        address = address or self._shared.nodes[name].address
         self._renew(now)
-        node = self._rules.nodes[name]
+        node = self._shared.nodes[name]
         if not node.address:
             raise NotSent(f"{name} is neither in the profile nor a member any more")
         if node.address != address:
@@ -112,7 +112,7 @@ class Dialler(ClientState, ABC):
         # A signal handler cannot wait for the check that it has interrupted.
         if port.channel is None and port.failure is failure and (left := now + timeout - time.monotonic()) > 0:
             yield from self._open_main(node, left)
-        if node is not self._rules.nodes[name]:
+        if node is not self._shared.nodes[name]:
             raise NotSent(f"the profile or the address of {name} changed while connecting")
         if node.main.channel is not None:
             return node.main.channel
@@ -136,7 +136,7 @@ class Dialler(ClientState, ABC):
         node that was seen at such an address. So a witness that the client has learned cannot take its place.
         """
         yield from self._check(node, node.main, node.address, timeout)
-        alike = [other for other in self._rules.nodes if other.is_listed] if node.is_listed else [node]
+        alike = [other for other in self._shared.nodes if other.is_listed] if node.is_listed else [node]
         trusted = self._credentials.trust([each for other in alike for each in other.main.certificates])
         return self._create_channel(node.address, trusted, crypto=False)
 
@@ -147,7 +147,7 @@ class Dialler(ClientState, ABC):
         if event.error is not None:
             raise event.error
         port.check_s = event.time - begun
-        present = self._rules.nodes[node.name]
+        present = self._shared.nodes[node.name]
         if port not in (present.main, present.crypto):
             raise NotSent(f"the profile or the address of {node.name} changed while connecting")
 
@@ -166,7 +166,7 @@ class Dialler(ClientState, ABC):
     def _record(self, name: str, event: Event) -> Event:
         """Disconnects from a node if its channel could not connect."""
         if isinstance(event.error, NotSent):
-            node = self._rules.nodes[name]
+            node = self._shared.nodes[name]
             node.main.is_shared |= met_unknown_server(event.error)
             self._disconnect(node)
         return event
@@ -187,14 +187,14 @@ class Dialler(ClientState, ABC):
         them for the program's next run.
         """
         follower = self._follower
-        directory = self._rules.directory
+        directory = self._shared.directory
         file = self._member_file
         if not closing and follower is not None and self._can_follow:
             yield from follower.follow()
             self._disconnect_unused()
         elif directory is not None and directory.is_stale and file is not None and file.is_writable:
             try:
-                yield from fetch_endpoints(self._rules, LAST_CALL_S)
+                yield from fetch_endpoints(self._shared, LAST_CALL_S)
             except PermissionDenied:
                 directory.hash = directory.announced  # so that the next run does not ask again
             except QkmsError:
@@ -202,8 +202,8 @@ class Dialler(ClientState, ABC):
         return file.encode_changes() if file is not None and file is self._member_file else None
 
     def _disconnect_unused(self) -> None:
-        used = self._rules.router.list_used(time.monotonic() - max(UNUSED_S, self._rules.timeout))
-        for node in self._rules.nodes:
+        used = self._shared.router.list_used(time.monotonic() - max(UNUSED_S, self._shared.timeout))
+        for node in self._shared.nodes:
             if node.name not in used and node.main.channel is not None:
                 node.crypto.retry_at = NEVER
                 self._disconnect_unless_watching(node)

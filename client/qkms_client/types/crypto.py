@@ -87,7 +87,7 @@ class PublicKey:
 
     def jwk(self) -> dict[str, str]:
         """The public key as a JSON Web Key with its `kid`. Raises ValueError if the algorithm has none."""
-        from qkms_client.formats.jwk import to_jwk  # loads the library's key types
+        from qkms_client.types.jwk import to_jwk  # loads the library's key types
 
         return to_jwk(self.algorithm, self.public_key, self.kid)
 

@@ -21,10 +21,10 @@ from qkms import audit
 from qkms.crypto import backup, recovery
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
 from qkms_client.age import files
-from qkms_client.age.plugin import parse_recipient, recipient
 from qkms_client.age.recipients import build_stanza
 from qkms_client.agent.kubernetes.key_cache import read_keys
 from qkms_client.cli import batch_lines, data, secrets
+from qkms_client.cli.age_plugin import parse_recipient, recipient
 from qkms_client.cli.commands.access import policy_rules
 from qkms_client.cli.commands.access.audit import TimeType
 from qkms_client.cli.commands.files import rewrap_file
@@ -42,17 +42,17 @@ from qkms_client.errors import (
     RecoveryFailed,
     SessionNotAuthenticated,
 )
-from qkms_client.flows.audit import audit_filter
-from qkms_client.formats import audit_export, audit_tail, backup_file, jwk, private_keys
+from qkms_client.flows.audit.queries import audit_filter
+from qkms_client.flows.sessions.authentication import Authenticator
+from qkms_client.formats import audit_export, audit_tail, backup_file, private_keys
 from qkms_client.profile import Profile, load_profile
-from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport.failures import status
 from qkms_client.transport.identity import credentials
 from qkms_client.transport.members.directory import Directory
 from qkms_client.transport.members.member_file import MemberFile
 from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
-from qkms_client.types import names
+from qkms_client.types import jwk, names
 from qkms_client.types.access import AuditAnchor, AuditHeads, AuditKey
 from sdk_rigs import session_relay
 
@@ -313,7 +313,7 @@ DECODERS = (
     *(_response(kind, decoded) for kind, decoded in RESPONSES),
     Decoder(
         "public key of an answer, as a JWK",
-        ("qkms_client.formats.jwk",),
+        ("qkms_client.types.jwk",),
         lambda raw: jwk.to_jwk("ECDSA_P256_SHA256", raw, "tokens/1"),
         PRIVATE_P256.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo),
         (AnswerNotUnderstood,),
@@ -533,7 +533,7 @@ DECODERS = (
     ),
     Decoder(
         "proof of who the peer of a session is",
-        ("qkms_client.sessions.authentication",),
+        ("qkms_client.flows.sessions.authentication",),
         lambda raw: PEER.check(session_relay.PAYMENTS, KEY, raw),
         PEER.prove(KEY),
         (SessionNotAuthenticated,),

@@ -264,7 +264,7 @@ class SeenVersion:
 
 @dataclass(frozen=True)
 class SeenKey:
-    """A live or deleted key. `protection`: open, guarded or locked. `client_state`: of a KMIP object."""
+    """A live or deleted key. `protection`: open, guarded or locked. `base_client`: of a KMIP object."""
 
     name: str
     is_live: bool
@@ -273,7 +273,7 @@ class SeenKey:
     demands: frozenset[str]
     minimums: tuple[int, ...]
     versions: dict[int, SeenVersion]
-    client_state: str = ""
+    base_client: str = ""
 
     def list_kept(self) -> set[int]:
         return {number for number, version in self.versions.items() if version.state not in ENDED}
@@ -294,7 +294,7 @@ def find_broken(step: Step) -> set[str]:
     broken = set()
     for serial, new in step.after.items():
         old = step.before.get(serial)
-        if new.client_state:
+        if new.base_client:
             broken |= _check_object(old or new, new)
         if new.is_live and not (old and old.is_live):
             broken |= _check_arrival(step, new)
@@ -319,7 +319,7 @@ def _check_object(old: SeenKey, new: SeenKey) -> set[str]:
     is_used = any(version.protects or version.exports for version in new.versions.values())
     return _name_broken(
         {
-            "an object is Active until it is withdrawn": (new.client_state == "ACTIVE") != is_withdrawn,
+            "an object is Active until it is withdrawn": (new.base_client == "ACTIVE") != is_withdrawn,
             "a destroyed object is not used": first.state not in ENDED or not is_used,
             "an object gets no other version": new.versions.keys() == old.versions.keys(),
             "an object in use is not destroyed": not (is_wanted and first.state in ENDED),

@@ -26,8 +26,9 @@ import gevent.event
 import gevent.socket
 
 from qkms.addresses import split_address
-from qkms_client import Client, batch, lease_book, load_profile
-from qkms_client.flows import crypto as flows
+from qkms_client import Client, batch, load_profile
+from qkms_client.flows.crypto import encryption as flows
+from qkms_client.flows.crypto import lease_book
 from qkms_client.transport.calls.following import TICK_S
 
 direct = load_profile(sys.argv[1])
@@ -115,10 +116,10 @@ def check_renewal_and_following():
     lease = kms._leases.use(KEY, tuple(context.items()), 0, 0.0)
     until = lease.until
     wait_until(lambda: kms.leased_key(KEY).encrypt(b"x", context=context) and lease.until > until)  # use renews
-    wait_until(lambda: kms._rules.directory.members)
-    earlier._rules.directory.members = {}
+    wait_until(lambda: kms._shared.directory.members)
+    earlier._shared.directory.members = {}
     earlier._follower._poll_at = 0.0
-    wait_until(lambda: earlier._rules.directory.members)
+    wait_until(lambda: earlier._shared.directory.members)
 
 
 def check_watches():

@@ -204,7 +204,7 @@ def _drop_secret(result):
 def run_calls(is_first):
     sender.MIN_RESPONSES = 1 if sys.argv[3] == "crypto" else sys.maxsize
     with Client(load_profile()) as kms:
-        while sys.argv[3] == "crypto" and not any(node.crypto.channel for node in kms._rules.nodes):
+        while sys.argv[3] == "crypto" and not any(node.crypto.channel for node in kms._shared.nodes):
             list(kms.list_keys())
         calls = list_calls(kms, is_first)
         result = None

@@ -45,5 +45,5 @@ class Sdk:
 
 def list_channels(client: Client | AsyncClient, port: str = "main") -> dict[str, Any]:
     """The client's channels to this port, by node."""
-    ports = {node.name: getattr(node, port) for node in client._rules.nodes}
+    ports = {node.name: getattr(node, port) for node in client._shared.nodes}
     return {name: each.channel for name, each in ports.items() if each.channel is not None}

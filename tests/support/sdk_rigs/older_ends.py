@@ -13,7 +13,7 @@ from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.session import Initiator, Parameters, Party, Responder, SessionKeys
 from qkms.v1 import session_pb2 as pb
 from qkms_client.errors import SessionNotEstablished
-from qkms_client.sessions import relayed
+from qkms_client.flows.sessions import relayed
 from qkms_client.transport.flow import Pause, Send
 from qkms_client.transport.methods import method_of
 

@@ -23,10 +23,10 @@ from qkms.v1 import common_pb2
 from qkms.v1 import session_pb2 as pb
 from qkms_client import EstablishedSession, Grade, PendingSession
 from qkms_client import errors as e
-from qkms_client.flows.sessions import join_session, open_session
+from qkms_client.flows.sessions.authentication import Authenticator
+from qkms_client.flows.sessions.establishment import join_session, open_session
 from qkms_client.profile import Profile
-from qkms_client.sessions.authentication import Authenticator
-from qkms_client.transport.calls.call import Rules
+from qkms_client.transport.calls.call import SharedState
 from qkms_client.transport.flow import Callback, Event, Flow, Pause, Send
 from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
@@ -185,9 +185,9 @@ def profile(service: str, ca: str = "cluster") -> Profile:
     return Profile({"node-1": "127.0.0.1:1"}, material.ca, material.certificate, material.private_key)
 
 
-def rules() -> Rules:
+def shared() -> SharedState:
     router = Router(Nodes(dict.fromkeys(["node-1", "node-2", "node-3"], "host:1")))
-    return Rules(router, RevisionToken(), random.Random(1), timeout=10.0, attempt_timeout=2.0)
+    return SharedState(router, RevisionToken(), random.Random(1), timeout=10.0, attempt_timeout=2.0)
 
 
 def opening(
@@ -195,7 +195,7 @@ def opening(
 ) -> End:
     options = {"required_grade": None, "ttl": None, "announce": None, "timeout": 30.0} | changes
     authenticator = Authenticator(by or profile("payments"), required=require_authentication)
-    return End(PAYMENTS, open_session(rules(), authenticator, PAYMENTS, LEDGER, pending, **options))
+    return End(PAYMENTS, open_session(shared(), authenticator, PAYMENTS, LEDGER, pending, **options))
 
 
 def joining(
@@ -207,7 +207,7 @@ def joining(
 ) -> End:
     options = {"required_grade": None, "timeout": 30.0} | changes
     authenticator = Authenticator(by or profile("ledger"), required=require_authentication)
-    return End(LEDGER, join_session(rules(), authenticator, LEDGER, pending, initiator, **options))
+    return End(LEDGER, join_session(shared(), authenticator, LEDGER, pending, initiator, **options))
 
 
 def play(relay: Relay, *ends: End) -> tuple[End, ...]:

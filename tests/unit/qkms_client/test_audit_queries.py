@@ -8,7 +8,7 @@ import pytest
 from one_node.local_node import create_key, local_node
 from qkms.audit import Head, append, calls_genesis
 from qkms_client import AsyncClient, AuditChain
-from qkms_client.flows import audit_backwards
+from qkms_client.flows.audit import backwards as audit_backwards
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.audit.segments import segments
 from qkms_node.cli.archive_audit import run

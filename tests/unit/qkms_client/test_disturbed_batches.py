@@ -19,7 +19,7 @@ from qkms.addresses import split_address
 from qkms.pki.development import Identity
 from qkms_client import AsyncClient, RateLimit, Rule, batch, load_profile
 from qkms_client.errors import QkmsError
-from qkms_client.flows import batch as flows
+from qkms_client.flows.crypto import batch as flows
 from qkms_client.transport.flow import Pause, Receive, Send
 from qkms_dev.cluster.waits import patient
 from qkms_node.config import sections
@@ -82,7 +82,7 @@ class Service:
 @pytest.fixture
 async def service(tmp_path, monkeypatch):
     monkeypatch.setattr(flows, "MAX_BATCH_CALLS", MESSAGE_CALLS)
-    for module in ("client_state", "identity.credentials"):
+    for module in ("base_client", "identity.credentials"):
         monkeypatch.setattr(f"qkms_client.transport.{module}.CHECK_INTERVAL_S", 0.0)
     rules = (sections.Rule((ALICE.uri,), ("*",)),)
     async with login_node(tmp_path, rules=rules) as served, AsyncExitStack() as stack:

@@ -1,6 +1,6 @@
 """The clock of leases counts a suspend, and never goes back."""
 
-from qkms_client.lease_book import LeaseBook
+from qkms_client.flows.crypto.lease_book import LeaseBook
 
 
 def read(*readings):

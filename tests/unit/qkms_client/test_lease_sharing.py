@@ -10,10 +10,11 @@ from itertools import count
 
 import pytest
 
-from qkms_client import AsyncClient, Client, lease_book
+from qkms_client import AsyncClient, Client
 from qkms_client import errors as e
 from qkms_client.aio.flights import AsyncFlights
-from qkms_client.flows import crypto as flows
+from qkms_client.flows.crypto import encryption as flows
+from qkms_client.flows.crypto import lease_book
 from qkms_client.sync.flights import Flights
 from qkms_client.testing import MemoryServer
 from qkms_client.transport.failures import lease_refusals

@@ -12,8 +12,9 @@ from types import SimpleNamespace
 import pytest
 
 from qkms.crypto.ciphertext import Cipher
-from qkms_client import AsyncClient, Client, lease_book
+from qkms_client import AsyncClient, Client
 from qkms_client import errors as e
+from qkms_client.flows.crypto import lease_book
 from qkms_client.testing import MemoryServer
 from qkms_client.types.access import AuditChain
 from qkms_client.types.enums import Grade

@@ -6,7 +6,7 @@ import pytest
 
 from one_node.data_loss import LosableServer
 from protocols.vault_backups import encrypt, make_backup
-from qkms_client.flows import vault_import
+from qkms_client.flows.keys import vault_import
 
 
 @pytest.mark.slow

@@ -71,11 +71,11 @@ def test_the_kubernetes_plugin_serves_from_its_cache_until_the_restore(server, m
         keys.check()
         ciphertext, used = keys.encrypt(b"seed")
         server.lose_data()
-        kms._rules.timeout = patient(3)
+        kms._shared.timeout = patient(3)
         keys.check()
         assert (keys.problem, keys.decrypt(ciphertext, used.wrapped)) == ("", b"seed")
         server.restore(backup)
-        kms._rules.timeout = patient(30)
+        kms._shared.timeout = patient(30)
         keys.check()
         assert (keys.problem, keys.decrypt(ciphertext, used.wrapped), kms.history > 0) == ("", b"seed", True)
 

@@ -37,7 +37,7 @@ kms = Client.from_profile()
 name = kms.create_key(f"polled-{{os.getpid()}}").name
 with kms.watch_keys(name) as watch:
     print(poll(watch, 0.05))
-    kms._rules.failed = None  # a fork is no failure of the node
+    kms._shared.failed = None  # a fork is no failure of the node
     subprocess.run(["true"], check=True)
     kms.rotate_key(name)
     print(poll(watch, 600).name)

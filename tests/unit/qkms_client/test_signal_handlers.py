@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from qkms_client import AuditChain, lease_book
+from qkms_client import AuditChain
 from qkms_client.errors import ClientClosed
+from qkms_client.flows.crypto import lease_book
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.profile_files import write_profile

@@ -19,8 +19,8 @@ from qkms_chaos.bench.measure.load import Endpoint
 from qkms_chaos.bench.measure.machine import cpu_s, memory
 from qkms_client import AsyncClient, Grade, Profile, QkmsError, load_profile
 from qkms_client.batch import Item
-from qkms_client.flows.crypto import renew
-from qkms_client.lease_book import Lease
+from qkms_client.flows.crypto.encryption import renew
+from qkms_client.flows.crypto.lease_book import Lease
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.network import HOST

@@ -1,7 +1,13 @@
 """Recognises responses and refusals from a state older than the client has seen. Another node may serve. Pure."""
 
+from datetime import timedelta
+
 from qkms.batchable import EMPTY_AT_REVISION, REFUSED_AT_REVISION
+from qkms.v1 import common_pb2
+from qkms_client.codec import mapping
 from qkms_client.errors import QkmsError, RevisionNotReached
+
+MAX_LAG = timedelta(seconds=15)
 
 
 class OtherHistory(RevisionNotReached):
@@ -39,3 +45,10 @@ def unless_outdated(error: QkmsError, seen: int) -> QkmsError:
         f"the node refused with {error.reason} at revision {revision}, older than {seen}, which this client has "
         "seen"
     )
+
+
+def is_cut_off(header: common_pb2.ResponseHeader) -> bool:
+    """Whether the responding node has lost contact with the quorum, so that its ledger may be outdated."""
+    if header.node_id and not header.leader_known:
+        return True
+    return not header.HasField("staleness") or mapping.length(header.staleness) > MAX_LAG

@@ -13,7 +13,7 @@ from qkms.base64_text import decode_url_safe
 from qkms.fs.redaction import redact
 from qkms.net.proxies import is_direct
 from qkms_client.errors import ProfileInvalid, Unavailable
-from qkms_client.login import Login
+from qkms_client.profile.login import Login
 from qkms_client.transport.failures.status import NO_TOKEN
 
 MAX_TOKEN_BYTES = 16 * 1024

@@ -1,7 +1,7 @@
 """A member of the cluster, as a node names it to clients."""
 
 from qkms.v1 import cluster_pb2, enrol_pb2
-from qkms_client.profile_values import is_address, is_site
+from qkms_client.profile.values import is_address, is_site
 from qkms_client.types.frozen import frozen
 
 

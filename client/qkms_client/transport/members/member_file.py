@@ -16,7 +16,7 @@ from typing import Any
 from qkms.endpoints import hash_endpoints
 from qkms.fs.atomic import replace_durably
 from qkms_client.profile import Profile
-from qkms_client.profile_values import is_address, is_site
+from qkms_client.profile.values import is_address, is_site
 from qkms_client.transport.members.directory import Directory
 from qkms_client.transport.members.endpoint import Endpoint
 from qkms_client.transport.members.home import Home

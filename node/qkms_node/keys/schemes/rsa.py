@@ -95,17 +95,17 @@ class RsaPss(_Rsa, SignatureScheme):
     _verifies_any_salt = False
     digest_bytes = HASH_BYTES
 
-    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, options: SignatureOptions) -> bytes:
         """RFC 8017, 8.1.1 and 8.2.1."""
-        return material.loaded(_load).sign(message, self._padding(manner, signs=True), self._hash(manner))
+        return material.loaded(_load).sign(message, self._padding(options, signs=True), self._hash(options))
 
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, options: SignatureOptions) -> bool:
         """RFC 8017, 8.1.2 and 8.2.2."""
         if len(signature) != self._bits // 8:
             return False
         public = _public(public_key)
-        padded = self._padding(manner, signs=False)
-        digest = self._hash(manner)
+        padded = self._padding(options, signs=False)
+        digest = self._hash(options)
         try:
             if isinstance(digest, NoDigestInfo):
                 return public.recover_data_from_signature(signature, padded, None) == message
@@ -114,37 +114,39 @@ class RsaPss(_Rsa, SignatureScheme):
             return False
         return True
 
-    def check(self, message: bytes, manner: SignatureOptions) -> None:
+    def check(self, message: bytes, options: SignatureOptions) -> None:
         """Also requires that padding, salt and digest fit each other and the modulus."""
-        super().check(message, manner)
-        if manner.padding not in ("", PSS, PKCS1V15):
+        super().check(message, options)
+        if options.padding not in ("", PSS, PKCS1V15):
             raise InputRefused("padding", f"must be {PSS} or {PKCS1V15}")
-        if manner.padding == PKCS1V15:
+        if options.padding == PKCS1V15:
             limit = self._bits // 8 - _PKCS1V15_OVERHEAD
-            if manner.salt is not None:
+            if options.salt is not None:
                 raise InputRefused("salt_length", f"is supported with {PSS} only; leave it out")
-            if manner.hash_name == NO_HASH and not 0 < len(message) <= limit:
+            if options.hash_name == NO_HASH and not 0 < len(message) <= limit:
                 raise InputRefused("digest", f"has {len(message)} bytes; this key takes 1 to {limit}")
-        elif manner.hash_name == NO_HASH:
+        elif options.hash_name == NO_HASH:
             raise InputRefused("hash_algorithm", f"can be {NO_HASH} only with the padding {PKCS1V15}")
-        elif manner.salt is not None:
-            limit = self._bits // 8 - HASHES[manner.hash_name or self.hash_name].digest_size - 2
-            if not AUTO_SALT <= manner.salt <= limit:
-                raise InputRefused("salt_length", f"is {manner.salt}; this key and hash allow up to {limit} bytes")
+        elif options.salt is not None:
+            limit = self._bits // 8 - HASHES[options.hash_name or self.hash_name].digest_size - 2
+            if not AUTO_SALT <= options.salt <= limit:
+                raise InputRefused(
+                    "salt_length", f"is {options.salt}; this key and hash allow up to {limit} bytes"
+                )
 
-    def _padding(self, manner: SignatureOptions, *, signs: bool) -> padding.AsymmetricPadding:
-        if manner.padding == PKCS1V15:
+    def _padding(self, options: SignatureOptions, *, signs: bool) -> padding.AsymmetricPadding:
+        if options.padding == PKCS1V15:
             return padding.PKCS1v15()
-        digest = HASHES[manner.hash_name or self.hash_name]
-        if manner.salt == AUTO_SALT or (manner.salt is None and self._verifies_any_salt and not signs):
+        digest = HASHES[options.hash_name or self.hash_name]
+        if options.salt == AUTO_SALT or (options.salt is None and self._verifies_any_salt and not signs):
             return padding.PSS(padding.MGF1(digest), padding.PSS.MAX_LENGTH if signs else padding.PSS.AUTO)
-        return padding.PSS(padding.MGF1(digest), digest.digest_size if manner.salt is None else manner.salt)
+        return padding.PSS(padding.MGF1(digest), digest.digest_size if options.salt is None else options.salt)
 
-    def _hash(self, manner: SignatureOptions) -> HashAlgorithm | Prehashed | NoDigestInfo:
-        if manner.hash_name == NO_HASH:
+    def _hash(self, options: SignatureOptions) -> HashAlgorithm | Prehashed | NoDigestInfo:
+        if options.hash_name == NO_HASH:
             return NoDigestInfo()
-        digest = HASHES[manner.hash_name or self.hash_name]
-        return Prehashed(digest) if manner.digested else digest
+        digest = HASHES[options.hash_name or self.hash_name]
+        return Prehashed(digest) if options.digested else digest
 
 
 class RsaOaep(_Rsa, PublicKeyEncryptionScheme):
@@ -181,14 +183,14 @@ class RsaGeneral(RsaPss, RsaOaep):
     _verifies_any_salt = True
     operations = ("sign", "verify", "encrypt", "decrypt", "get public key")
 
-    def check_to_sign(self, message: bytes, manner: SignatureOptions) -> None:
+    def check_to_sign(self, message: bytes, options: SignatureOptions) -> None:
         """Also refuses to sign an unhashed input that is longer than a DigestInfo.
 
         A caller that can choose half of the signed block can decrypt a ciphertext with two signatures (De Jonge
         and Chaum, 1985).
         """
-        super().check_to_sign(message, manner)
-        if manner.hash_name == NO_HASH and len(message) > _MAX_DIGEST_INFO_BYTES:
+        super().check_to_sign(message, options)
+        if options.hash_name == NO_HASH and len(message) > _MAX_DIGEST_INFO_BYTES:
             raise InputRefused(
                 "digest",
                 f"has {len(message)} bytes; a key that also decrypts signs up to {_MAX_DIGEST_INFO_BYTES} without "

@@ -139,42 +139,42 @@ class SignatureScheme(Scheme):
     """True if the options can choose a padding and a salt."""
 
     @abstractmethod
-    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, options: SignatureOptions) -> bytes:
         """The signature, in its standard encoding. The caller has called `check`."""
 
     @abstractmethod
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, options: SignatureOptions) -> bool:
         """Returns True if `signature` is valid, False for any other bytes. The caller has called `check`."""
 
-    def check(self, message: bytes, manner: SignatureOptions) -> None:
+    def check(self, message: bytes, options: SignatureOptions) -> None:
         """Raises InputRefused if this scheme does not support the message or an option."""
-        if manner.digested and not self.digest_bytes:
+        if options.digested and not self.digest_bytes:
             raise InputRefused("digest", "is not supported by this algorithm; send the message")
-        if manner.hash_name and not self.hash_name:
+        if options.hash_name and not self.hash_name:
             raise InputRefused("hash_algorithm", "cannot be chosen for this algorithm; leave it out")
         if (
-            manner.hash_name
-            and manner.hash_name not in HASHES
-            and not (manner.digested and manner.hash_name == NO_HASH)
+            options.hash_name
+            and options.hash_name not in HASHES
+            and not (options.digested and options.hash_name == NO_HASH)
         ):
             raise InputRefused("hash_algorithm", f"must be one of {', '.join(HASHES)}, or {NO_HASH} for a digest")
-        if manner.digested and manner.hash_name != NO_HASH:
-            size = HASHES[manner.hash_name].digest_size if manner.hash_name else self.digest_bytes
+        if options.digested and options.hash_name != NO_HASH:
+            size = HASHES[options.hash_name].digest_size if options.hash_name else self.digest_bytes
             if len(message) != size:
                 raise InputRefused(
-                    "digest", f"has {len(message)} bytes; {manner.hash_name or 'this algorithm'} takes {size}"
+                    "digest", f"has {len(message)} bytes; {options.hash_name or 'this algorithm'} takes {size}"
                 )
-        if (manner.padding or manner.salt is not None) and not self.has_padding:
+        if (options.padding or options.salt is not None) and not self.has_padding:
             raise InputRefused("padding", "is supported for RSA only; leave it out, and the salt length too")
-        if len(manner.context) > self.context_bytes:
+        if len(options.context) > self.context_bytes:
             limit = f"at most {self.context_bytes} bytes" if self.context_bytes else "no context"
-            raise InputRefused("context", f"has {len(manner.context)} bytes; this algorithm takes {limit}")
-        if manner.raw and not self.has_raw:
+            raise InputRefused("context", f"has {len(options.context)} bytes; this algorithm takes {limit}")
+        if options.raw and not self.has_raw:
             raise InputRefused("encoding", "P1363 is supported for ECDSA only")
 
-    def check_to_sign(self, message: bytes, manner: SignatureOptions) -> None:
+    def check_to_sign(self, message: bytes, options: SignatureOptions) -> None:
         """Like `check`, for a caller who may name NO_HASH: some inputs may be verified, but not signed."""
-        self.check(message, manner)
+        self.check(message, options)
 
 
 class KemScheme(Scheme):

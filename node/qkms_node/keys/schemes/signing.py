@@ -58,11 +58,11 @@ class Ed25519(SignatureScheme):
         public = material.loaded(Ed25519PrivateKey.from_private_bytes).public_key().public_bytes_raw()
         return VersionSecret(expand(extract(b"", bytes(material.reveal()) + public), context, SEED_BYTES))
 
-    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, options: SignatureOptions) -> bytes:
         """64 bytes."""
         return material.loaded(Ed25519PrivateKey.from_private_bytes).sign(message)
 
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, options: SignatureOptions) -> bool:
         """RFC 8032, 5.1.7."""
         public: Ed25519PublicKey = load_public(public_key)
         try:
@@ -96,16 +96,16 @@ class Ecdsa(SignatureScheme):
         public = material.loaded(_load_ecdsa).public_key()
         return public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
-    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
-        """The signature in DER, or r || s of 64, 96 or 132 bytes if `manner.raw`."""
-        signature = material.loaded(_load_ecdsa).sign(*self._prepare(message, manner))
-        if not manner.raw:
+    def sign(self, material: VersionSecret, message: bytes, options: SignatureOptions) -> bytes:
+        """The signature in DER, or r || s of 64, 96 or 132 bytes if `options.raw`."""
+        signature = material.loaded(_load_ecdsa).sign(*self._prepare(message, options))
+        if not options.raw:
             return signature
         return b"".join(n.to_bytes(self._scalar_bytes, "big") for n in decode_dss_signature(signature))
 
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, options: SignatureOptions) -> bool:
         """FIPS 186-5, 6.4.2."""
-        if manner.raw:
+        if options.raw:
             half = self._scalar_bytes
             if len(signature) != 2 * half:
                 return False
@@ -113,20 +113,20 @@ class Ecdsa(SignatureScheme):
             signature = encode_dss_signature(r, s)
         public: ec.EllipticCurvePublicKey = load_public(public_key)
         try:
-            public.verify(signature, *self._prepare(message, manner))
+            public.verify(signature, *self._prepare(message, options))
         except InvalidSignature:
             return False
         return True
 
-    def check(self, message: bytes, manner: SignatureOptions) -> None:
+    def check(self, message: bytes, options: SignatureOptions) -> None:
         """Also limits a digest whose hash is not named."""
-        super().check(message, manner)
-        if manner.hash_name == NO_HASH and not 0 < len(message) <= MAX_DIGEST_BYTES:
+        super().check(message, options)
+        if options.hash_name == NO_HASH and not 0 < len(message) <= MAX_DIGEST_BYTES:
             raise InputRefused("digest", f"has {len(message)} bytes; it must have 1 to {MAX_DIGEST_BYTES}")
 
-    def _prepare(self, message: bytes, manner: SignatureOptions) -> tuple[bytes, ec.ECDSA]:
-        if not manner.digested:
-            return message, self._of_message[manner.hash_name or self.hash_name]
+    def _prepare(self, message: bytes, options: SignatureOptions) -> tuple[bytes, ec.ECDSA]:
+        if not options.digested:
+            return message, self._of_message[options.hash_name or self.hash_name]
         # ECDSA signs the leftmost bits of any digest, as a number (FIPS 186-5, 6.4.1).
         return message[: self.digest_bytes].rjust(self.digest_bytes, b"\0"), self._of_digest
 
@@ -154,31 +154,31 @@ class MlDsa(SignatureScheme):
         public = material.loaded(self._load).public_key()
         return public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
-    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, options: SignatureOptions) -> bytes:
         """The signature of FIPS 204, 7.2."""
         private = material.loaded(self._load)
-        return private.sign_mu(message) if manner.digested else private.sign(message, manner.context)
+        return private.sign_mu(message) if options.digested else private.sign(message, options.context)
 
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, options: SignatureOptions) -> bool:
         """FIPS 204, 5.3."""
         public: mldsa.MLDSA65PublicKey = load_public(public_key)
         try:
-            if manner.digested:
+            if options.digested:
                 public.verify_mu(signature, message)
             else:
-                public.verify(signature, message, manner.context)
+                public.verify(signature, message, options.context)
         except InvalidSignature:
             return False
         return True
 
-    def check(self, message: bytes, manner: SignatureOptions) -> None:
+    def check(self, message: bytes, options: SignatureOptions) -> None:
         """Also refuses a context together with the digest mu, which already includes it."""
-        if manner.digested and len(message) != MU_BYTES:
+        if options.digested and len(message) != MU_BYTES:
             raise InputRefused(
                 "digest",
                 f"has {len(message)} bytes, but ML-DSA takes the {MU_BYTES} bytes of mu (FIPS 204), and no plain "
                 "hash such as SHA-512; give the whole file to qkms sign or qkms verify, without --digested",
             )
-        super().check(message, manner)
-        if manner.digested and manner.context:
+        super().check(message, options)
+        if options.digested and options.context:
             raise InputRefused("context", "is already part of the digest mu; send a context only with a message")

@@ -45,17 +45,17 @@ class SlhDsa(SignatureScheme):
         return der.tlv(der.SEQUENCE, self._algorithm + der.tlv(der.BIT_STRING, b"\0" + public))
 
     @holds_gil
-    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, options: SignatureOptions) -> bytes:
         """A signature of 17088 or 35664 bytes (FIPS 205, 10.2.1)."""
-        return bytes(self._library.sign(bytes(material.reveal()), message, manner.context))
+        return bytes(self._library.sign(bytes(material.reveal()), message, options.context))
 
     @holds_gil
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, options: SignatureOptions) -> bool:
         """FIPS 205, 10.3."""
         if len(signature) != self._library.SIGNATURE_SIZE:
             return False
         try:
-            self._library.verify(public_key[-self._public_bytes :], message, signature, manner.context)
+            self._library.verify(public_key[-self._public_bytes :], message, signature, options.context)
         except InvalidSignatureError:
             return False
         return True

@@ -61,11 +61,11 @@ def choose_to_verify(
     return [as_vault]
 
 
-def add_vaults_default(scheme: SignatureScheme, manner: SignatureOptions) -> list[SignatureOptions]:
+def add_vaults_default(scheme: SignatureScheme, options: SignatureOptions) -> list[SignatureOptions]:
     """Like `choose_to_verify`, for a call of CryptoService on a key with Vault's defaults."""
-    if _has_two_defaults(scheme) and not (manner.hash_name or manner.digested):
-        return [manner, replace(manner, hash_name=DEFAULT_HASH)]
-    return [manner]
+    if _has_two_defaults(scheme) and not (options.hash_name or options.digested):
+        return [options, replace(options, hash_name=DEFAULT_HASH)]
+    return [options]
 
 
 def verify_any(
@@ -73,10 +73,10 @@ def verify_any(
     public_key: bytes,
     message: bytes,
     signature: bytes,
-    manners: Sequence[SignatureOptions],
+    candidates: Sequence[SignatureOptions],
 ) -> bool:
     """Returns True if the signature is valid under one of the options."""
-    return any(scheme.verify(public_key, message, signature, manner) for manner in manners)
+    return any(scheme.verify(public_key, message, signature, options) for options in candidates)
 
 
 def _has_two_defaults(scheme: SignatureScheme) -> bool:
@@ -97,12 +97,12 @@ def _choose(scheme: SignatureScheme, asked: TransitOptions, *, vault_defaults: b
     if isinstance(scheme, RsaPss):
         if asked.padding not in ("", PSS, PKCS1V15):
             raise InputRefused("signature_algorithm", f"must be {PSS} or {PKCS1V15}")
-        manner = SignatureOptions(asked.prehashed, hash_name=hash_name, padding=asked.padding)
+        options = SignatureOptions(asked.prehashed, hash_name=hash_name, padding=asked.padding)
         if asked.padding == PKCS1V15 or (asked.salt is None and not vault_defaults):
-            return manner
+            return options
         if asked.salt == SALT_HASH:
-            return replace(manner, salt=HASHES[hash_name or scheme.hash_name].digest_size)
-        return replace(manner, salt=asked.salt or AUTO_SALT)
+            return replace(options, salt=HASHES[hash_name or scheme.hash_name].digest_size)
+        return replace(options, salt=asked.salt or AUTO_SALT)
     if asked.prehashed and not scheme.digest_bytes:
         raise InputRefused("prehashed", "is not supported by this type of key; send the message")
     if hash_name not in ("", DEFAULT_HASH) and not isinstance(scheme, Ed25519):

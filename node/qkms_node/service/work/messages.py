@@ -45,7 +45,7 @@ def _tag(value: object) -> tuple[str, object]:
     if isinstance(value, Exception):
         return "error", (kind.__module__, kind.__name__, str(value))
     if isinstance(value, SignatureOptions):
-        return "manner", astuple(value)
+        return "options", astuple(value)
     if isinstance(value, Path):
         return "path", str(value)
     return ("function", _name(value)) if callable(value) else ("plain", value)
@@ -63,7 +63,7 @@ def _name(function: Callable[..., Any]) -> str:
 
 def _untag(tag: str, content: Any) -> Any:
     if tag not in ("secret", "error"):
-        return SignatureOptions(*content) if tag == "manner" else Path(content) if tag == "path" else content
+        return SignatureOptions(*content) if tag == "options" else Path(content) if tag == "path" else content
     module, name, data = content
     kind = getattr(sys.modules.get(module), name, None)
     if tag == "secret" and isinstance(kind, type) and issubclass(kind, Secret):

@@ -15,8 +15,8 @@ from qkms.pki.authority import Authority, AuthorityUnusable, CsrRefused, Subject
 from qkms.pki.identifiers import split_certificates
 from qkms.pki.leaf import build_name
 from qkms_client.errors import SessionNotAuthenticated
+from qkms_client.flows.sessions.authentication import Authenticator
 from qkms_client.profile import Profile
-from qkms_client.sessions.authentication import Authenticator
 from qkms_node.setup.join_input import JoinFailed, find_trusted_ca
 
 NODE = Subject("spiffe://example/node/node-1", "node-1", ["localhost"])

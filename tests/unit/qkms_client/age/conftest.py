@@ -69,7 +69,7 @@ def age(profile, tmp_path_factory):
     """Runs `age`, which finds the plugin; `variables` go into its environment."""
     plugin = tmp_path_factory.mktemp("bin") / "age-plugin-qkms"
     plugin.write_text(
-        f"#!{sys.executable}\nimport sys\nfrom qkms_client.age.plugin import main\nsys.exit(main())\n"
+        f"#!{sys.executable}\nimport sys\nfrom qkms_client.cli.age_plugin import main\nsys.exit(main())\n"
     )
     plugin.chmod(0o755)
     environment = os.environ | {"PATH": f"{plugin.parent}:{os.environ['PATH']}", "QKMS_PROFILE": str(profile)}

@@ -13,8 +13,8 @@ import pytest
 from basics.pausing import PausingSink, PausingSource, feed_slowly
 from one_node.data_loss import PASSPHRASE, LosableServer
 from qkms_client.age.payload import CHUNK
-from qkms_client.age.plugin import recipient
 from qkms_client.age.stanzas import Stanza
+from qkms_client.cli.age_plugin import recipient
 from qkms_client.testing.server import NODE_ID
 from sdk_rigs.age_files import opened, sealed
 

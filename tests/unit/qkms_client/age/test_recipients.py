@@ -15,9 +15,10 @@ import pytest
 from basics.unique_keys import create_key
 from other_servers.other_programs import QUIET, program
 from qkms_client import errors as e
-from qkms_client.age import plugin, recipients
+from qkms_client.age import recipients
 from qkms_client.age.recipients import Attempts, Recipient, build_stanza
 from qkms_client.age.stanzas import Stanza
+from qkms_client.cli import age_plugin as plugin
 from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm
 from qkms_client.types.access import RateLimit, Rule

@@ -138,7 +138,7 @@ def outage(server, kms):
     time.sleep(0.002)
     try:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(kms._rules, "timeout", 0.1)
+            patch.setattr(kms._shared, "timeout", 0.1)
             patch.setattr(wrapping_keys, "FALLBACK_S", 0.1)
             yield
     finally:

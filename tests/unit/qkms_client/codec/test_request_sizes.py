@@ -11,9 +11,9 @@ from qkms.v1 import crypto_pb2 as pb
 from qkms_client import errors as e
 from qkms_client.batch import encrypt
 from qkms_client.codec.validation import MAX_REQUEST_BYTES, check_size
-from qkms_client.flows.restore import PART_BYTES
+from qkms_client.flows.recovery.restore import PART_BYTES
 from qkms_client.testing import MemoryServer
-from qkms_client.transport.calls.call import Rules, call
+from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Event, Pause
 from qkms_client.transport.members.node import Nodes
 from qkms_client.transport.members.routing import Router
@@ -46,14 +46,14 @@ def test_the_limits_match_the_nodes() -> None:
     ],
 )
 def test_nothing_is_sent(request_: Message, field: str, limit: int) -> None:
-    rules = Rules(
+    shared = SharedState(
         Router(Nodes(dict.fromkeys(["node-1"], "host:1"))),
         RevisionToken(),
         random.Random(1),
         timeout=1,
         attempt_timeout=1,
     )
-    flow = call(rules, request_, Message)
+    flow = call(shared, request_, Message)
     assert next(flow) == Pause(0)
     with pytest.raises((e.PlaintextTooLarge, e.InvalidField)) as refused:
         flow.send(Event(0.0))

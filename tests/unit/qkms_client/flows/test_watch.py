@@ -8,8 +8,9 @@ import pytest
 from qkms.v1 import common_pb2
 from qkms.v1 import key_pb2 as pb
 from qkms_client import errors as e
-from qkms_client.flows.watch import MAX_LAG, WatchState
-from qkms_client.transport.calls.call import Rules
+from qkms_client.flows.keys.watch import WatchState
+from qkms_client.transport.calls.call import SharedState
+from qkms_client.transport.failures.outdated import MAX_LAG
 from qkms_client.transport.failures.status import NotSent
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
 from qkms_client.transport.members.node import Nodes
@@ -26,7 +27,7 @@ class Stage:
     away: tuple[str, ...] = ()
 
     def __init__(self, answers: Sequence[pb.WatchKeysResponse | e.QkmsError], takes: float = 0.1) -> None:
-        self.rules = Rules(
+        self.shared = SharedState(
             Router(Nodes(dict.fromkeys(NODES, "host:1"))),
             RevisionToken(),
             random.Random(1),
@@ -79,7 +80,7 @@ def batch(*revisions: int, staleness_s: float | None = 0.0, token: str = "") -> 
 
 
 def watch(stage: Stage, token: str | None = None, give_up_after: float | None = 60.0) -> WatchState:
-    return WatchState(stage.rules, "keys/a", token, give_up_after)
+    return WatchState(stage.shared, "keys/a", token, give_up_after)
 
 
 def test_unreachable_nodes_are_skipped() -> None:
@@ -215,6 +216,6 @@ def test_a_watch_takes_no_events_from_an_earlier_history() -> None:
     old, new = batch(8), batch(901)
     old.header.node_id = "node-1"
     stage = Stage([old, new])
-    stage.rules.token.history = 900
+    stage.shared.token.history = 900
     assert stage.play(watch(stage, "after-7").batch()) == [901]
     assert stage.opened == [("node-1", "after-7"), ("node-2", "after-7")]

@@ -15,8 +15,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from foreign_keys.signing_keys import KEYS, key
 from qkms_client.errors import SessionNotAuthenticated
+from qkms_client.flows.sessions.authentication import Authenticator, principal_of
 from qkms_client.profile import Profile
-from qkms_client.sessions.authentication import Authenticator, principal_of
 from qkms_node.access import identity
 from qkms_node.errors import QkmsError
 

@@ -223,7 +223,7 @@ def test_a_timeout_ends_only_a_silent_channel_and_never_its_successor(monkeypatc
     timeout = Event(9, error=errors.DeadlineExceeded("late"))
     files = issue(OPERATOR)
     client = AsyncClient(Profile({"node-1": "127.0.0.1:1"}, files.ca, files.certificate, files.private_key))
-    node = client._rules.nodes["node-1"]
+    node = client._shared.nodes["node-1"]
     node.offers["qkms.v1.CryptoService"] = MIN_RESPONSES
 
     def is_ended(event, begun, successor=None):

@@ -81,7 +81,7 @@ def advertised(cluster, monkeypatch):
     for runner in ("aio", "sync"):
         monkeypatch.setattr(f"qkms_client.{runner}.runner.TICK_S", 0.02)
     monkeypatch.setattr(following, "SOON_S", 0.05)
-    monkeypatch.setattr("qkms_client.transport.client_state.CHECK_INTERVAL_S", 0.0)
+    monkeypatch.setattr("qkms_client.transport.base_client.CHECK_INTERVAL_S", 0.0)
     monkeypatch.setattr("qkms_client.transport.dialler.LAST_CALL_S", patient(15))
     return Advertised(cluster)
 
@@ -115,7 +115,7 @@ async def until(holds):
 
 
 async def wait_for_nodes(sdk, *nodes):
-    await until(lambda: set(sdk.client._rules.router.endpoints) == set(nodes))
+    await until(lambda: set(sdk.client._shared.router.endpoints) == set(nodes))
 
 
 async def test_a_client_of_one_node_continues_at_a_learned_one(cluster, advertised, open_sdk):
@@ -307,7 +307,7 @@ async def test_a_profile_behind_nat_keeps_its_address_and_never_waits(cluster, a
 
 async def test_a_removed_node_gets_no_more_calls(cluster, advertised, open_sdk):
     sdk = open_sdk(cluster.profile())
-    sdk.client._rules.router.needs_choice = True
+    sdk.client._shared.router.needs_choice = True
     await find_server(sdk)
     await until(lambda: all(node.requests(LIST) for node in cluster.nodes.values()))
     advertised.change(node_3=cluster.endpoints["node-3"])
@@ -409,7 +409,7 @@ async def test_a_client_never_returns_to_an_earlier_history(cluster, advertised,
     material = cluster.authority.issue(Identity("node", "node-1"))
     await cluster.stop("node-1")
     assert (await find_server(sdk), sdk.client.history) == ("node-2", 1_000)
-    assert sdk.client._rules.router._term == 1
+    assert sdk.client._shared.router._term == 1
     await cluster.serve("node-1", material)
     await cluster.stop("node-2")
     with pytest.raises(errors.Retryable):
@@ -433,16 +433,16 @@ async def test_a_pickled_client_knows_the_members(cluster, advertised, open_sdk)
 async def test_forked_workers_draw_nodes_of_their_own(cluster, advertised, monkeypatch):
     monkeypatch.setattr(directory, "NEAR_S", 3_600)
     sdk = Sdk(cluster.profile(), "Client")
-    sdk.client._rules.router.needs_choice = True
+    sdk.client._shared.router.needs_choice = True
     await find_server(sdk)
-    await until(lambda: sdk.client._rules.router._near == 3)
+    await until(lambda: sdk.client._shared.router._near == 3)
     await sdk.close()
-    state = sdk.client._rules.spread.getstate()
+    state = sdk.client._shared.spread.getstate()
     preferred = set()
     for _ in range(50):
-        sdk.client._rules.spread.setstate(state)  # as each child inherits it
+        sdk.client._shared.spread.setstate(state)  # as each child inherits it
         sdk.client._reset_after_fork()
-        preferred.add(sdk.client._rules.router.endpoints[0])
+        preferred.add(sdk.client._shared.router.endpoints[0])
     assert preferred == set(cluster.nodes)
 
 

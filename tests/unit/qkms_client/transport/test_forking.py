@@ -20,7 +20,7 @@ FORK_DURING_USE = """
 import os, signal
 from qkms.crypto.ciphertext import Cipher
 from qkms_client.types.enums import Grade
-from qkms_client.lease_book import Lease, LeaseBook
+from qkms_client.flows.crypto.lease_book import Lease, LeaseBook
 
 book, lease = LeaseBook(), Lease("keys/cards", (), 1, Grade.PQC, Cipher(bytes(32)), 1, 60.0, 30.0)
 book.add(lease)

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 async def find_server(client):
     request = crypto_pb2.EncryptRequest(name="k")
-    return (await client._run(call(client._rules, request, crypto_pb2.EncryptResponse))).header.node_id
+    return (await client._run(call(client._shared, request, crypto_pb2.EncryptResponse))).header.node_id
 
 
 async def start(cluster):
@@ -93,8 +93,8 @@ def test_a_slow_connection_does_not_make_a_node_slow():
         for _ in range(100):
             own = await find_server(client)
             await asyncio.sleep(0.1)
-        client._rules.nodes[own].forget_ports()
-        client._rules.pace.failover_timeout = lambda _: 3
+        client._shared.nodes[own].forget_ports()
+        client._shared.latencies.failover_timeout = lambda _: 3
         assert set(await asyncio.gather(*(find_server(client) for _ in range(10)))) == {own}
         assert await find_server(client) == own
 

@@ -173,11 +173,11 @@ def test_rsa_pss_signatures_follow_rfc_8017() -> None:
     numbers = public.public_numbers()
     assert (numbers.e, numbers.n.bit_length()) == (65537, 3072)
     salts = set()
-    for manner, message in (
+    for options, message in (
         (PLAIN, b"message"),
         (SignatureOptions(digested=True), hashlib.sha256(b"message").digest()),
     ):
-        signature = scheme.sign(material, message, manner)
+        signature = scheme.sign(material, message, options)
         opened = pow(int.from_bytes(signature, "big"), numbers.e, numbers.n).to_bytes(384, "big")
         digest = opened[-33:-1]
         block = int.from_bytes(opened[:-33], "big") ^ int.from_bytes(
@@ -235,13 +235,13 @@ def test_ml_dsa_known_answers(algorithm: str) -> None:
     for case in records(lines("asymmetric", "MLDSA", name), "count"):
         material = VersionSecret(bytes.fromhex(case["xi"]))
         message = bytes.fromhex(case["msg"])
-        manner = SignatureOptions(context=bytes.fromhex(case.get("ctx", "")))
+        options = SignatureOptions(context=bytes.fromhex(case.get("ctx", "")))
         signature = bytes.fromhex(case["sm"])[: -len(message)]
         public = scheme.public_key(material)
         assert public.endswith(bytes.fromhex(case["pk"]))
-        assert scheme.verify(public, message, signature, manner)
+        assert scheme.verify(public, message, signature, options)
         assert not scheme.verify(public, message, signature, SignatureOptions(context=b"another"))
-        assert not scheme.verify(public, message + b"x", signature, manner)
+        assert not scheme.verify(public, message + b"x", signature, options)
         count += 1
     assert count == 100
 

@@ -132,7 +132,7 @@ def test_an_oversized_oaep_plaintext_is_refused_with_the_limit() -> None:
 def test_a_scheme_accepts_only_the_options_that_it_declares(algorithm: str) -> None:
     scheme = SIGNATURES[algorithm]
     scheme.check(b"", SignatureOptions())
-    for manner, message, field, taken in (
+    for options, message, field, taken in (
         (SignatureOptions(digested=True), bytes(scheme.digest_bytes), "digest", scheme.digest_bytes > 0),
         (SignatureOptions(digested=True), bytes(scheme.digest_bytes + 1), "digest", False),
         (SignatureOptions(context=bytes(scheme.context_bytes)), b"", "context", True),
@@ -141,10 +141,10 @@ def test_a_scheme_accepts_only_the_options_that_it_declares(algorithm: str) -> N
         (SignatureOptions(digested=True, context=b"c"), bytes(scheme.digest_bytes), "context", False),
     ):
         if taken:
-            scheme.check(message, manner)
+            scheme.check(message, options)
             continue
         with pytest.raises(InputRefused) as caught:
-            scheme.check(message, manner)
+            scheme.check(message, options)
         assert caught.value.field in (field, "digest")
         assert caught.value.code == "INPUT_REFUSED"
         assert str(caught.value) == f"{caught.value.field} {caught.value.problem}"

@@ -24,9 +24,9 @@ def material_of(algorithm):
 
 def sign(algorithm, message=MESSAGE, **options):
     scheme = SIGNATURES[algorithm]
-    manner = SignatureOptions(**options)
-    scheme.check(message, manner)
-    return scheme.sign(material_of(algorithm), message, manner)
+    chosen = SignatureOptions(**options)
+    scheme.check(message, chosen)
+    return scheme.sign(material_of(algorithm), message, chosen)
 
 
 def verify(algorithm, signature, message=MESSAGE, **options):

@@ -8,7 +8,7 @@ from qkms.errors import SealedRejected
 from qkms.v1 import cluster_pb2 as pb
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import CLUSTER_ID
-from qkms_client.flows.roots import _unwrap_root
+from qkms_client.flows.recovery.roots import _unwrap_root
 from qkms_client.formats.backup_file import join_share_texts
 from qkms_node.ledger.commands import AnyCommand, Outcome
 from qkms_node.ledger.members.cluster_version import RELEASE_0_8, cluster_version

@@ -55,4 +55,4 @@ async def trust_witness(cluster: Cluster, node: str, *, confirmed: bool = True) 
     """Makes the call of `qkms-node trust-witness` on a node's machine. Raises QkmsError."""
     async with cluster.connect(Identity("node", node), [node]) as client:
         request = pb.TrustWitnessRequest(confirmed=confirmed)
-        return await client._run(call(client._rules, request, pb.TrustWitnessResponse, only=node))
+        return await client._run(call(client._shared, request, pb.TrustWitnessResponse, only=node))

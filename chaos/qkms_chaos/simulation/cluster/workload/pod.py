@@ -89,7 +89,7 @@ class Pod:
     async def check(self) -> None:
         """Checks, at a cluster at rest, that the pod logs in and is served if it knows of a present member."""
         cluster = self._cluster
-        login = self._client._rules.login
+        login = self._client._shared.login
         assert login is not None
         known = self._client.addresses
         if not any(host.name in known for host in cluster.holders):

@@ -17,8 +17,8 @@ from qkms_client.cli import options
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, print_record, warn
 from qkms_client.errors import LoginRefused, QkmsError
-from qkms_client.flows.logins import require_login
-from qkms_client.login import Login, LoginResult
+from qkms_client.flows.access.logins import require_login
+from qkms_client.profile.login import Login, LoginResult
 from qkms_client.sync.client import Client
 from qkms_client.transport.calls.call import fetch_endpoints
 from qkms_client.transport.identity.login_attempt import Identity
@@ -62,7 +62,7 @@ def login(settings: Settings, claims: bool, folder: Path | None, keep_fresh: boo
         return
     with Client(profile) as client:
         try:
-            identity = client._run(require_login(client._rules, None))
+            identity = client._run(require_login(client._shared, None))
         except LoginRefused:
             _report_claims(profile.login)
             raise
@@ -81,8 +81,8 @@ def _keep_fresh(settings: Settings, client: Client, folder: Path, written: Ident
         try:
             if count % ASK_EVERY == 0:
                 with suppress(QkmsError):  # any call: if the certificate is refused, the client logs in again
-                    client._run(fetch_endpoints(client._rules, None))
-            identity = client._run(require_login(client._rules, None))
+                    client._run(fetch_endpoints(client._shared, None))
+            identity = client._run(require_login(client._shared, None))
             reported = ""
         except QkmsError as error:
             if error.reason != reported:

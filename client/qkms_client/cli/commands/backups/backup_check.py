@@ -27,7 +27,7 @@ from qkms_client.formats.backup_file import read_info
 from qkms_client.formats.inventory import take_inventory
 from qkms_client.formats.segments import reject_broken_link
 from qkms_client.profile import VARIABLE
-from qkms_client.profile_variables import LOGIN
+from qkms_client.profile.variables import LOGIN
 from qkms_client.types.roots import BackupInfo
 
 

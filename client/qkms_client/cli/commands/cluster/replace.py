@@ -22,7 +22,7 @@ from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import Json, print_json, print_lines, warn
 from qkms_client.errors import MemberNotFound, MemberNotReady, OutcomeUnknown, Retryable
-from qkms_client.replacement import SIGNING
+from qkms_client.flows.cluster.replacement_plan import SIGNING
 from qkms_client.sync.client import Client
 from qkms_client.types import MemberRole, ReplacementStep
 from qkms_client.types import ReplacementAction as Action

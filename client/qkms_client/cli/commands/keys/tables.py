@@ -8,7 +8,7 @@ from qkms.cli.times import format_for_stdout
 from qkms.durations import describe_duration
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_fields, print_json, print_lines, print_table
-from qkms_client.key_facts import describe_state, is_fixed, list_facts, name_deletion
+from qkms_client.descriptions.keys import describe_state, is_fixed, list_facts, name_deletion
 from qkms_client.types import Grade, Key, KeyEvent, KeyVersion, VersionFormat, VersionState
 
 

@@ -8,7 +8,7 @@ from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.secrets import read_secret_file
-from qkms_client.flows.vault_import import read_bundle
+from qkms_client.flows.keys.vault_import import read_bundle
 
 
 def import_backup(settings: Settings, key: str, source: str, *, exportable: bool) -> None:

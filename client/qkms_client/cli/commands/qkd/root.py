@@ -8,7 +8,6 @@ import click
 from qkms.cli.parameters import Name
 from qkms.cli.verbs import VerbGroup
 from qkms.sentences import capitalize, join_sentences
-from qkms_client import root_path
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.tables import format_qber
 from qkms_client.cli.commands.qkd.sites.changing import change_topology, read_layout, yes_option
@@ -26,6 +25,15 @@ from qkms_client.cli.output import (
     warn,
 )
 from qkms_client.cli.waiting import wait_for
+from qkms_client.descriptions.roots import (
+    COLUMNS,
+    LEGEND,
+    describe_attempt,
+    describe_exposed_keys,
+    describe_hop,
+    describe_path,
+    describe_recovery_copy,
+)
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import EpochUse, NodeStatus, RootEpoch, RootPolicy, Topology
@@ -103,7 +111,7 @@ def show(settings: Settings, node: str | None) -> None:
         status = client.status(node, timeout=settings.timeout)
         waiting = "" if settings.json or status.active_root is None else _fetch_waiting(client, status)
     active = status.active_root
-    attempt = "; ".join(filter(None, (root_path.describe_attempt(status), status.seeding)))
+    attempt = "; ".join(filter(None, (describe_attempt(status), status.seeding)))
     if settings.json:
         print_json([_use_json(use, active) for use in status.epoch_uses])
         if active is None:
@@ -111,15 +119,15 @@ def show(settings: Settings, node: str | None) -> None:
         return
     columns = ("epoch", "state", "grade", "versions", "sessions", "SAE keys", "recoverable", "QBER", "relays")
     print_table(columns, map(_use_row, status.epoch_uses))
-    print_lines("", root_path.describe_path(active) if active else attempt)
+    print_lines("", describe_path(active) if active else attempt)
     if active and active.path:
-        print_table(root_path.COLUMNS, map(root_path.describe_hop, active.path))
-        click.echo(root_path.LEGEND)
+        print_table(COLUMNS, map(describe_hop, active.path))
+        click.echo(LEGEND)
     if waiting:
         print_wrapped("", waiting)
-    if copy := root_path.describe_recovery_copy(status):
+    if copy := describe_recovery_copy(status):
         print_lines("", copy)
-    if keys := root_path.describe_exposed_keys(status):
+    if keys := describe_exposed_keys(status):
         print_lines("", *keys)
 
 

@@ -16,7 +16,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
-from qkms_client.flows.signing import HASHES, MAX_SALT_BYTES, PADDINGS
+from qkms_client.flows.crypto.signing import HASHES, MAX_SALT_BYTES, PADDINGS
 from qkms_client.types import Verification
 
 Command = TypeVar("Command", bound=Callable[..., Any])

@@ -15,7 +15,7 @@ from basics.eventually import eventually
 from one_node.local_node import local_node
 from qkms.audit import Head, calls_genesis, check_chain
 from qkms_client import AsyncClient, AuditChain, batch, errors
-from qkms_client.flows import audit as flows
+from qkms_client.flows.audit import queries as flows
 from qkms_node.audit.archive import chain_start, compress
 from qkms_node.audit.budget import LOW_BYTES
 from qkms_node.audit.call_log import CallLog
@@ -220,7 +220,7 @@ async def test_a_foreign_token_is_refused(tmp_path, token):
         request = flows.verify_request(0, 0)
         request.page_token = token
         with pytest.raises(errors.InvalidField, match="page_token"):
-            await kms._run(flows.verify_page(kms._rules, None, request, None))
+            await kms._run(flows.verify_page(kms._shared, None, request, None))
 
 
 @pytest.mark.node

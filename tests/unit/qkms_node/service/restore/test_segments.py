@@ -11,7 +11,7 @@ from qkms.crypto import segment
 from qkms.fs.parts import parse_part
 from qkms.fs.segment_files import read_segment, walk_frames
 from qkms_client import AsyncClient, errors
-from qkms_client.flows import restore as flow
+from qkms_client.flows.recovery import restore as flow
 from qkms_node.service.backups import continuous
 from qkms_node.service.cluster import backup
 from qkms_node.service.restore.preparation import Preparation

@@ -1,0 +1,1 @@
+"""Describes records in words, so that the `qkms` command and the console say the same."""

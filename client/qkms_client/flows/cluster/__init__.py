@@ -1,0 +1,1 @@
+"""Flows that read the nodes' status, and change the members and sites."""

@@ -1,0 +1,93 @@
+"""The topology: sites, the QKD links between them and the root policy."""
+
+from contextlib import suppress
+
+from qkms.v1 import cluster_pb2 as pb
+from qkms_client.codec import decode
+from qkms_client.consistency import Consistency, linearizable
+from qkms_client.errors import PermissionDenied, UpgradeRequired
+from qkms_client.flows.cluster.status import status
+from qkms_client.transport.calls.call import SharedState, call
+from qkms_client.transport.flow import Flow
+from qkms_client.types import DeclaredTopology, NodeStatus, Topology
+
+SITES_VERSION = 7
+"""The first cluster version with sites."""
+
+
+def get_topology(shared: SharedState, consistency: Consistency | None, timeout: float | None) -> Flow[Topology]:
+    """GetTopology."""
+    return (yield from _read(shared, pb.GetTopologyRequest(), consistency, timeout))[0]
+
+
+def recall_change(shared: SharedState, request_id: str, intent: str) -> Flow[tuple[Topology, bool | None]]:
+    """Returns the current topology, and whether the SetTopology with this request id changed it.
+
+    The second value is None if there was no such request.
+    """
+    request = pb.GetTopologyRequest(earlier_request_id=request_id, earlier_intent=intent)
+    return (yield from _read(shared, request, linearizable(), None))
+
+
+def _read(
+    shared: SharedState, request: pb.GetTopologyRequest, consistency: Consistency | None, timeout: float | None
+) -> Flow[tuple[Topology, bool | None]]:
+    response = yield from call(shared, request, pb.GetTopologyResponse, timeout=timeout, consistency=consistency)
+    witnesses = response.topology.witnesses
+    shared.router.record_members({n: n in witnesses for site in response.topology.sites for n in site.node_ids})
+    changed = response.earlier_changed if response.HasField("earlier_changed") else None
+    return decode.topology(response.topology, decode.header(response.header)), changed
+
+
+def set_topology(
+    shared: SharedState,
+    request_id: str,
+    declared: DeclaredTopology,
+    expected_revision: int,
+    intent: str,
+    timeout: float | None,
+) -> Flow[Topology]:
+    """SetTopology."""
+    request = pb.SetTopologyRequest(
+        request_id=request_id, expected_revision=expected_revision, declared=_encode(declared), intent=intent
+    )
+    response = yield from call(shared, request, pb.SetTopologyResponse, timeout=timeout)
+    return decode.topology(response.topology, decode.header(response.header), response.replayed)
+
+
+def wait_for_sites(shared: SharedState, timeout: float | None) -> Flow[NodeStatus]:
+    """Returns a node's status once every member knows sites. Raises UpgradeRequired if one is too old.
+
+    A low cluster version may only mean that the cluster is new, or that the node has yet to catch up. A
+    linearizable read of the topology waits for both.
+    """
+    found = yield from status(shared, None, timeout)
+    if found.cluster_version < SITES_VERSION:
+        with suppress(UpgradeRequired, PermissionDenied):
+            header = (yield from get_topology(shared, linearizable(), timeout)).header
+            node = header.node_id if header and header.node_id in shared.router.endpoints else None
+            found = yield from status(shared, node, timeout)
+    require_sites(found)
+    return found
+
+
+def require_sites(status: NodeStatus) -> None:
+    """Raises UpgradeRequired unless every member knows sites."""
+    if status.cluster_version < SITES_VERSION:
+        raise UpgradeRequired(
+            f"the cluster must be upgraded: sites, witnesses and a common root policy need cluster version "
+            f"{SITES_VERSION}, and {status.node_id} reports {status.cluster_version or 'none'}"
+        )
+
+
+def _encode(declared: DeclaredTopology) -> pb.DeclaredTopology:
+    return pb.DeclaredTopology(
+        sites=[pb.Site(id=site.id, node_ids=site.node_ids, kme_ids=site.kme_ids) for site in declared.sites],
+        links_declared=declared.links is not None,
+        links=[
+            pb.SiteLink(sites=link.sites, kme_ids=link.kme_ids, relays=link.relays)
+            for link in declared.links or ()
+        ],
+        preferred_site=declared.preferred_site,
+        root_policy=pb.RootPolicy.ValueType(declared.root_policy),
+    )

@@ -1,0 +1,1 @@
+"""Flows that use keys: encryption, signatures, batches of both, and leased keys."""

@@ -1,0 +1,1 @@
+"""Flows that manage keys and their versions. Begin with `lifecycle`."""

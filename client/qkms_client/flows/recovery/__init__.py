@@ -1,0 +1,1 @@
+"""Flows for seals, recovery shares, backups and restores."""
