@@ -10,11 +10,12 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
+from basics.eventually import until
 from qkms_client import Client, load_profile
 from qkms_client.cli.main import main
 from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.ports import free_ports
-from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.waits import patient
 from qkms_node.config.node import load
 from qkms_node.config.sections import Member
 from qkms_node.service.cluster.bootstrap_mark import list_marks
@@ -49,16 +50,8 @@ def empty(site, node):
     shutil.rmtree(load(config_path(site, node)).node.data_dir)
 
 
-def until(what, holds):
-    def check():
-        if not holds():
-            raise NotYet("not yet")
-
-    wait_for(what, check, 60)
-
-
 def wait_logged(site, node, text):
-    until(f"{node} to log {text}", lambda: text in site.nodes[node].tail(1_000))
+    until(lambda: text in site.nodes[node].tail(1_000), f"{node} to log {text}")
 
 
 def assert_serves(site, node, ciphertext):
@@ -89,7 +82,7 @@ def grown(alone):
         alone.join(node, alone.folder / node)
         with alone.profile.open("a") as profile:
             profile.write(f'{node} = "{load(config_path(alone, node)).me.rpc_address}"\n')
-    until("the member file", lambda: len(load_members(load(config_path(alone, "node-1")))) == 2)
+    until(lambda: len(load_members(load(config_path(alone, "node-1")))) == 2, "the member file")
     with client_of(alone, "node-1") as client:
         return alone, client.encrypt("payments", b"secret")
 
@@ -107,7 +100,7 @@ def test_status_shows_what_an_emptied_node_waits_for(alone):
 def test_only_node_does_not_start_on_an_empty_mount_point(alone):
     config = load(config_path(alone, "node-1"))
     node = alone.nodes["node-1"]
-    until("the mark", lambda: list_marks(config))
+    until(lambda: list_marks(config), "the mark")
     node.kill()
     disk = config.node.data_dir.rename(alone.folder / "disk")
     config.node.data_dir.mkdir()
@@ -167,4 +160,4 @@ def test_status_fails_for_separate_clusters(grown):
         done = CliRunner().invoke(main, ["--profile", str(site.profile), "status"])
         return done.exit_code == 1 and "separate clusters, led by node-1 and" in done.stderr
 
-    until("status to report two clusters", reported)
+    until(reported, "status to report two clusters")

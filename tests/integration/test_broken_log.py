@@ -33,7 +33,7 @@ def running(log, program, *arguments):
             process.kill()
 
 
-def until(process, what, holds):
+def wait_while_running(process, what, holds):
     def check():
         assert process.poll() is None
         with suppress(OSError, httpx.TransportError):
@@ -67,7 +67,7 @@ def test_node_and_plugin_outlive_their_logs(tmp_path, full_disk):
         return httpx.get(f"http://{metrics}/{path}", trust_env=False, timeout=patient(10))
 
     with full_pipe() as (reader, writer), running(writer, "qkms-node", "serve", "--config", config) as node:
-        until(node, "the node to serve", lambda: get("health/write").is_success)
+        wait_while_running(node, "the node to serve", lambda: get("health/write").is_success)
         with Client.from_profile(site.profile) as client:
             client.create_key("etcd")
             assert "\nqkms_log_lines_dropped_total 0.0\n" in get("metrics").text
@@ -78,12 +78,16 @@ def test_node_and_plugin_outlive_their_logs(tmp_path, full_disk):
                 with suppress(ConnectionError):
                     peer.recv(100)
             client.rotate_key("etcd")
-        until(node, "dropped lines", lambda: "\nqkms_log_lines_dropped_total 0.0\n" not in get("metrics").text)
+        wait_while_running(
+            node, "dropped lines", lambda: "\nqkms_log_lines_dropped_total 0.0\n" not in get("metrics").text
+        )
 
         path = tmp_path / "kms.sock"
         words = "kubernetes", "--key", "etcd", "--socket", path, "--profile", site.profile
         with running(full_disk, "qkms-agent", *words) as plugin:
-            until(plugin, "the plugin to serve", lambda: getattr(ask_status(path), "healthz", "") == HEALTHY)
+            wait_while_running(
+                plugin, "the plugin to serve", lambda: getattr(ask_status(path), "healthz", "") == HEALTHY
+            )
             assert stop(plugin) == 0
         assert stop(node) == 0
 
@@ -92,7 +96,7 @@ def test_kme_outlives_its_log(tmp_path, full_disk):
     network = KmeNetwork(tmp_path, 2)
     address = split_address(network.url("kme-1").removeprefix("https://"))
     with running(full_disk, "qkms-kme", "serve", "--config", network.config("kme-1")) as kme:
-        until(kme, "the KME to listen", lambda: socket.create_connection(address).close() is None)
+        wait_while_running(kme, "the KME to listen", lambda: socket.create_connection(address).close() is None)
         assert stop(kme) == 0
 
 

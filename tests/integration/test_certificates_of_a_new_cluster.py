@@ -47,7 +47,7 @@ class Founded:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    def eventually(self, what: str, command: str, seen: Callable[[str], bool]) -> None:
+    def repeat_until(self, what: str, command: str, seen: Callable[[str], bool]) -> None:
         """Types the command until its output shows the state."""
 
         def look() -> None:
@@ -84,7 +84,7 @@ def founded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Founded
     monkeypatch.chdir(tmp_path)
     with ExitStack() as stack:
         cluster = Founded(stack)
-        cluster.eventually("three voters", "qkms cluster members", lambda said: said.count(" yes ") >= 6)
+        cluster.repeat_until("three voters", "qkms cluster members", lambda said: said.count(" yes ") >= 6)
         yield cluster
 
 
@@ -112,16 +112,16 @@ def test_the_ca_is_replaced_while_clients_work(founded: Founded) -> None:
             rows = [line for line in said.splitlines() if "/node/" in line]
             return len(rows) == 4 and all(row.endswith("example CA 2") for row in rows)
 
-        founded.eventually("the nodes' new certificates", "qkms cert list", moved)
-        founded.eventually("node-4 as a learner", "qkms cluster promote node-4", bool)
+        founded.repeat_until("the nodes' new certificates", "qkms cert list", moved)
+        founded.repeat_until("node-4 as a learner", "qkms cluster promote node-4", bool)
         founded.typed("qkms", "cert", "renew")
         replace("example/ca-2/ca.pem", *everywhere, "example/node-4/ca.pem")
         # Connections made before would hide that a node refuses another one.
         for node in ("node-1", "node-2"):
             founded.nodes[node].terminate()
             founded.start(node)
-            founded.eventually(f"{node} again", "qkms cluster members", lambda said: said.count("voter") == 8)
-            founded.eventually("all to be connected", "qkms cluster members", lambda said: " no " not in said)
+            founded.repeat_until(f"{node} again", "qkms cluster members", lambda said: said.count("voter") == 8)
+            founded.repeat_until("all to be connected", "qkms cluster members", lambda said: " no " not in said)
     assert failed == []
     old = Path("example/ca/ca.pem").read_bytes()
     assert all(old not in Path(path).read_bytes() for path in everywhere)
@@ -144,10 +144,10 @@ def test_a_node_that_was_off_for_too_long_returns(founded: Founded) -> None:
 
     wait_for("the certificate to expire", refused, 20)
     founded.start("node-3")
-    founded.eventually(
+    founded.repeat_until(
         "its certificate to be named", "qkms status", lambda said: "its certificate has expired" in said
     )
     founded.invite("node-3")
-    founded.eventually("node-3 to return", "qkms cluster members", lambda said: said.count(" yes ") >= 6)
-    founded.eventually("no complaint", "qkms status", lambda said: "expired" not in said)
+    founded.repeat_until("node-3 to return", "qkms cluster members", lambda said: said.count(" yes ") >= 6)
+    founded.repeat_until("no complaint", "qkms status", lambda said: "expired" not in said)
     assert not home.joinpath("node.pem").exists()

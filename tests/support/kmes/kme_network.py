@@ -7,7 +7,7 @@ import ssl
 import subprocess
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import cache
 from itertools import combinations
@@ -17,23 +17,14 @@ from typing import Any
 
 import httpx
 
+from basics.eventually import until
 from kmes.certificates import Leaf, TestAuthority
 from qkms_dev.cluster.ports import free_ports
-from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.etsi014.client import Etsi014Link
 
 DEADLINE_S = 60.0
 SCRIPT = Path(__file__).with_name("kme_host.py")
-
-
-def eventually(what: str, condition: Callable[[], bool]) -> None:
-    """Waits until `condition` holds. Fails with `what` if it never does."""
-
-    def probe() -> None:
-        if not condition():
-            raise NotYet("it is not so")
-
-    wait_for(what, probe, DEADLINE_S, poll_s=0.02)
 
 
 class KmeHost:
@@ -140,7 +131,7 @@ class KmeNetwork:
             self._processes[name] = kme_host().start(
                 "serve", "--config", self.config(name), out=log, log=log, patience=patient(1.0)
             )
-        eventually("the KMEs are ready", lambda: all(self._ready(name, seen[name]) for name in names))
+        until(lambda: all(self._ready(name, seen[name]) for name in names), "the KMEs are ready")
 
     def stop(self, name: str, number: int = signal.SIGTERM) -> int:
         """Sends the signal and returns the exit status."""
@@ -258,9 +249,9 @@ class KmeNetwork:
     def wait_discarded(self, running: str, other: str, blocks: int) -> None:
         """Waits until the end that runs the model has discarded this many more blocks."""
         wanted = self.admin_links(running)[other]["discarded_blocks"] + blocks
-        eventually(
-            f"{blocks} blocks are discarded",
+        until(
             lambda: self.admin_links(running)[other]["discarded_blocks"] >= wanted,
+            f"{blocks} blocks are discarded",
         )
 
     def drain(self, kme: str, peer: str) -> int:
@@ -292,9 +283,9 @@ class KmeNetwork:
     def wait_stored(self, kme: str, peer: str, at_least: int) -> None:
         """Waits until both ends hold this many keys."""
         for here, there in ((kme, peer), (peer, kme)):
-            eventually(
-                f"{at_least} keys at {here} for {there}",
+            until(
                 lambda here=here, there=there: self.stored(here, there) >= at_least,
+                f"{at_least} keys at {here} for {there}",
             )
 
     def _ready(self, name: str, seen: int) -> bool:

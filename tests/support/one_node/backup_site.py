@@ -27,10 +27,6 @@ from qkms_node.service.backups import audit_copy, continuous, schedule, segment_
 HOUR_MS = 3_600_000
 
 
-async def until(condition):
-    await eventually(lambda: asyncio.sleep(0, condition()))
-
-
 def continue_alone(ledger):
     """Returns a ledger with a new history, as its only surviving node would start it."""
     state = restore(ledger)
@@ -87,7 +83,7 @@ class BackupSite:
         """Runs `action`, and returns the backup that follows, after its retention."""
         before = set(self.list())
         await action()
-        await until(lambda: set(self.list()) - before)
+        await eventually(lambda: set(self.list()) - before)
         await self.wait_for_passes()
         [made] = set(self.list()) - before
         return made
@@ -101,7 +97,7 @@ class BackupSite:
         step = schedule.BackupSchedule._step
         with self._monkeypatch.context() as patch:
             patch.setattr(schedule.BackupSchedule, "_step", lambda *both: steps.append(1) or step(*both))
-            await until(lambda: len(steps) > 3)
+            await eventually(lambda: len(steps) > 3)
 
     async def start(self):
         """Creates the recovery key, and returns the first backup."""
@@ -126,7 +122,7 @@ class BackupSite:
         return sorted(self.folder.glob("audit/*.jsonl"))
 
     async def wait_until_copied(self, text):
-        await until(lambda: any(text in path.read_bytes() for path in self.list_audit()))
+        await eventually(lambda: any(text in path.read_bytes() for path in self.list_audit()))
 
     def read_segment(self):
         """Returns the only segment as release 0.4.0 stores it, in one file."""
@@ -138,7 +134,7 @@ class BackupSite:
         """Returns when the folder has every change so far."""
         with self.node.machine.view() as state:
             changes = state.changes
-        await until(lambda: not changes.rows and self.read_metric("qkms_backup_unwritten_seconds") == 0)
+        await eventually(lambda: not changes.rows and self.read_metric("qkms_backup_unwritten_seconds") == 0)
 
     def collect_cas(self):
         """Returns a file with the CAs of all nodes that have run here."""

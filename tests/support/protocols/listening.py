@@ -10,7 +10,6 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry
 
-from basics.eventually import eventually
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_node.config.listeners import ListenerSettings, TlsSettings
 from qkms_node.frontends.connection import ListenerProtocol
@@ -73,15 +72,6 @@ async def listening(
                 writer.transport.abort()
         await listener.stop(1.0)
         await asyncio.sleep(0)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Waits until the condition is true."""
-
-    async def check() -> object:
-        return condition()
-
-    await eventually(check)
 
 
 async def is_closed(reader: asyncio.StreamReader) -> bool:

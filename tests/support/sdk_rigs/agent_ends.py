@@ -1,7 +1,6 @@
 """The ends of a tunnel as agents on threads, with in-memory targets and a clock controlled by the test."""
 
 import threading
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -104,9 +103,3 @@ class End:
     def problems(self) -> list[str]:
         """Problems reported by the agent, including things it waited for."""
         return [fields["problem"] for _, fields in self.events if "problem" in fields]
-
-
-def until(holds: Callable[[], object]) -> None:
-    """Waits until the condition holds, limited only by the test's own timeout."""
-    while not holds():
-        time.sleep(0.02)

@@ -7,13 +7,14 @@ from datetime import timedelta
 import pytest
 
 from basics.clocks import ManualClock
+from basics.eventually import until
 from one_node.data_loss import LosableServer
 from qkms_client import EventType, errors, linearizable
 from qkms_client.agent import agent
 from qkms_client.agent.kubernetes import wrapping_keys
 from qkms_client.agent.kubernetes.wrapping_keys import WrappingKeys
 from qkms_dev.cluster.waits import patient
-from sdk_rigs.agent_ends import End, Memory, until
+from sdk_rigs.agent_ends import End, Memory
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from basics.eventually import until
 from basics.full_pipe import full_pipe
 from qkms.cli.log_queue import LogQueue
 from qkms.cli.priorities import prioritize_by_level
@@ -36,11 +37,6 @@ sys.exit(7)
 
 def run(flush_s, **streams):
     return subprocess.run([sys.executable, "-c", PROGRAM, str(flush_s)], timeout=patient(30), **streams)
-
-
-def until(holds):
-    while not holds():
-        time.sleep(0.005)
 
 
 def test_every_writer_reaches_its_stream_before_the_exit():

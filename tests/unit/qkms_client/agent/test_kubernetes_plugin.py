@@ -13,6 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from basics.clocks import ShiftedClock
+from basics.eventually import until
 from one_node.data_loss import LosableServer
 from qkms.kubernetes import kms_pb2 as pb
 from qkms.kubernetes import kms_pb2_grpc
@@ -304,8 +305,7 @@ def served(kms, path, events=None):
     with ThreadPoolExecutor() as pool, grpc.insecure_channel(f"unix:{path}") as channel:
         serving = pool.submit(serve, WrappingKeys(kms, kms.name, HOUR_S), path, stop, report)
         try:
-            while not serving.done() and ask_status(path) is None:
-                time.sleep(0.02)
+            until(lambda: serving.done() or ask_status(path) is not None)
             yield kms_pb2_grpc.KeyManagementServiceStub(channel)
         finally:
             stop.set()
@@ -486,8 +486,7 @@ def test_a_plugin_that_lost_its_socket_ends_and_keeps_that_of_its_successor(kms,
     other = tmp_path / "other.sock"
     with ThreadPoolExecutor() as pool, socket.socket(socket.AF_UNIX) as successor:
         serving = pool.submit(serve, WrappingKeys(kms, kms.name, HOUR_S), path, threading.Event(), print)
-        while not serving.done() and not path.exists():
-            time.sleep(0.02)
+        until(lambda: serving.done() or path.exists())
         successor.bind(str(other))
         other.replace(path)
         with pytest.raises(SocketTaken, match="replaced"):

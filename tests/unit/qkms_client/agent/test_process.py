@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from basics.eventually import until
 from qkms_client.agent.agent import Agent
 from qkms_client.agent.rotation import AgreedKey, Tunnel
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from sdk_rigs.agent_ends import JOINING, OFFERING, Memory, until
+from sdk_rigs.agent_ends import JOINING, OFFERING, Memory
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

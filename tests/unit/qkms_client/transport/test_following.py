@@ -16,6 +16,7 @@ from dataclasses import replace
 
 import pytest
 
+from basics.eventually import eventually
 from qkms.endpoints import hash_endpoints
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
@@ -108,14 +109,8 @@ async def find_server(sdk, **options):
     return (await sdk("get_key", "k", **options)).key_id
 
 
-async def until(holds):
-    async with asyncio.timeout(patient(30)):
-        while not holds():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
-
-
 async def wait_for_nodes(sdk, *nodes):
-    await until(lambda: set(sdk.client._shared.router.endpoints) == set(nodes))
+    await eventually(lambda: set(sdk.client._shared.router.endpoints) == set(nodes))
 
 
 async def test_a_client_of_one_node_continues_at_a_learned_one(cluster, advertised, open_sdk):
@@ -309,7 +304,7 @@ async def test_a_removed_node_gets_no_more_calls(cluster, advertised, open_sdk):
     sdk = open_sdk(cluster.profile())
     sdk.client._shared.router.needs_choice = True
     await find_server(sdk)
-    await until(lambda: all(node.requests(LIST) for node in cluster.nodes.values()))
+    await eventually(lambda: all(node.requests(LIST) for node in cluster.nodes.values()))
     advertised.change(node_3=cluster.endpoints["node-3"])
     await find_server(sdk)
     await wait_for_nodes(sdk, "node-3")
@@ -435,7 +430,7 @@ async def test_forked_workers_draw_nodes_of_their_own(cluster, advertised, monke
     sdk = Sdk(cluster.profile(), "Client")
     sdk.client._shared.router.needs_choice = True
     await find_server(sdk)
-    await until(lambda: sdk.client._shared.router._near == 3)
+    await eventually(lambda: sdk.client._shared.router._near == 3)
     await sdk.close()
     state = sdk.client._shared.spread.getstate()
     preferred = set()
@@ -453,8 +448,8 @@ async def test_following_does_not_keep_a_forgotten_client_alive(cluster, adverti
     await wait_for_nodes(sdk, *cluster.nodes)
     client = weakref.ref(sdk.client)
     del sdk
-    await until(lambda: gc.collect() >= 0 and client() is None)
-    await until(lambda: not any(t.name == "qkms-following" for t in set(threading.enumerate()) - before))
+    await eventually(lambda: gc.collect() >= 0 and client() is None)
+    await eventually(lambda: not any(t.name == "qkms-following" for t in set(threading.enumerate()) - before))
 
 
 def test_a_profile_from_a_pipe_is_read_once(tmp_path):

@@ -15,7 +15,8 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from one_node.local_node import ALICE, LocalNode, eventually, local_node
+from basics.eventually import eventually
+from one_node.local_node import ALICE, LocalNode, local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls.pair_files import TEMPORARY_SUFFIX
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2_grpc, key_pb2, key_pb2_grpc

@@ -4,10 +4,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from basics.eventually import eventually
 from basics.grpc_errors import refusal
 from one_node.enrolling_node import asking
 from one_node.enrolling_node import cluster as cluster
-from one_node.local_node import eventually
 from qkms.pki.authority import read_certificates
 from qkms.pki.development import Identity
 from qkms.pki.intermediates import CaFiles, write_intermediate

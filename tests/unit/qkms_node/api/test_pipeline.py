@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 import structlog
 
+from basics.eventually import eventually
 from one_node.local_node import ALICE, BOB
 from protocols.frontend_node import frontend_node
 from protocols.kmip_node import attribute
-from protocols.listening import until
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import Rule
@@ -46,7 +46,7 @@ async def node(tmp_path):
         started.api = started.node.node._listeners.api
         yield started
         limiter = started.api.pipeline.limiter
-        await until(lambda: limiter.calls.used == 0)  # a client may just be asking for the members
+        await eventually(lambda: limiter.calls.used == 0)  # a client may just be asking for the members
 
 
 @pytest.mark.parametrize(("meanwhile", "code"), [("disable", "KEY_DISABLED"), ("lose quorum", "TOO_STALE")])

@@ -5,8 +5,8 @@ import os
 
 import pytest
 
+from basics.eventually import eventually
 from one_node.local_node import local_node
-from protocols.listening import until
 from qkms_client import AsyncClient
 from qkms_node.assembly.health import Health
 from qkms_node.frontends import listener
@@ -53,17 +53,17 @@ async def test_failing_housekeeping_is_reported_and_resumes(tmp_path, monkeypatc
     async with local_node(tmp_path) as local:
         base = local.node.base
         failed = asyncio.create_task(local.node.wait_failed())
-        await until(lambda: base.metrics.health["read"])
+        await eventually(lambda: base.metrics.health["read"])
         assert not count_findings()
         steps = {Sweeper: "_sweep", Rejoining: "_step", Supersession: "follow_mark", Health: "_update"}
         with monkeypatch.context() as patch:
             for owner, step in steps.items():
                 patch.setattr(owner, step, fail)
             names = {"eviction", "rejoining", "role", "health"}
-            await until(lambda: names <= {text.split('"')[1] for text in base.supervisor.list_findings()})
+            await eventually(lambda: names <= {text.split('"')[1] for text in base.supervisor.list_findings()})
             assert count_findings()
             assert not base.metrics.health["read"]
-        await until(lambda: base.metrics.health["read"])
+        await eventually(lambda: base.metrics.health["read"])
         assert not failed.done()
         failed.cancel()
 

@@ -1,11 +1,9 @@
 """A leader whose event loop hangs hands over; one on a busy or paused machine does not."""
 
-import time
-
 import pytest
 from structlog.testing import capture_logs
 
-from basics.eventually import eventually
+from basics.eventually import eventually, until
 from consensus_rigs.raft_world import leader_of
 from consensus_rigs.toy_member import Tally
 from consensus_rigs.world_steps import others, write
@@ -78,8 +76,7 @@ async def test_engine_notices_its_blocked_loop(tmp_path, authority, three_member
         replica = SyncObjReplica("node-1", {"node-1": address}, address, tls, tmp_path / "data", Tally())
         await replica.start()
         try:
-            while get_last() != "consensus.event_loop_stalled":
-                time.sleep(0.01)  # noqa: ASYNC251
+            until(lambda: get_last() == "consensus.event_loop_stalled")
             await eventually(has_resumed)
         finally:
             await replica.stop()

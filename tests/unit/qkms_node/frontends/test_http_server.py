@@ -8,7 +8,8 @@ from dataclasses import replace
 import httpx
 import pytest
 
-from protocols.listening import is_closed, listening, until
+from basics.eventually import eventually
+from protocols.listening import is_closed, listening
 from qkms_dev.cluster.waits import patient
 from qkms_node.api.limiter import Budget
 from qkms_node.frontends import http, request_response
@@ -202,13 +203,13 @@ async def test_unread_responses_hold_back_further_requests(served, echo):
 async def test_unfinished_bodies_are_charged_to_their_principal(served, echo, begun, monkeypatch):
     monkeypatch.setattr("qkms_node.api.intake.WAIT_S", 0)
     writers = [(await sent(served, begun))[1] for _ in range(2)]
-    await until(lambda: echo.budget.used > 390_000)
+    await eventually(lambda: echo.budget.used > 390_000)
     assert (await response((await sent(served, begun))[0]))[0] == 429
     other = HEAD + b"User: bob\r\nContent-Length: 100000\r\n\r\n" + bytes(100_000)
     assert (await response((await sent(served, other))[0]))[0] == 200
     for writer in writers:
         writer.transport.abort()
-    await until(lambda: echo.budget.used == 0)
+    await eventually(lambda: echo.budget.used == 0)
 
 
 SLOW = b"POST /slow HTTP/1.1\r\nHost: h\r\n"
@@ -220,14 +221,14 @@ async def test_bodies_beyond_the_budget_wait_unread(served, echo, monkeypatch):
     for _ in range(5):  # two fit
         before = echo.budget.used
         peers.append(await sent(served, SLOW + b"A: " + b"b" * 5_000 + b"\r\nContent-Length: 100000\r\n\r\n"))
-        await until(lambda before=before: echo.budget.used > before)
+        await eventually(lambda before=before: echo.budget.used > before)
     other = HEAD + b"User: bob\r\nContent-Length: 100000\r\n\r\n" + bytes(100_000)
     assert (await response((await sent(served, other))[0]))[0] == 200
     echo.go_on.set()
     for _, writer in reversed(peers):
         writer.write(bytes(100_000))
     assert [(await response(reader))[0] for reader, _ in peers] == [200] * 5
-    await until(lambda: echo.budget.used == 0)
+    await eventually(lambda: echo.budget.used == 0)
 
 
 async def test_connection_goes_on_after_a_body_that_did_not_fit(served, echo):
@@ -259,10 +260,10 @@ async def test_pipelined_input_is_charged(served, echo):
     writer.write(SLOW + b"\r\n")
     await echo.begun.wait()
     writer.write(HEAD + b"A: " + b"b" * 10_000)
-    await until(lambda: echo.budget.used > 20_000)
+    await eventually(lambda: echo.budget.used > 20_000)
     echo.go_on.set()
     writer.transport.abort()
-    await until(lambda: echo.budget.used == 0)
+    await eventually(lambda: echo.budget.used == 0)
 
 
 async def test_only_small_requests_pass_a_full_budget(served, echo):
@@ -284,7 +285,7 @@ async def test_blank_lines_between_requests_are_ignored(served, monkeypatch):
 async def test_peer_that_reads_nothing_is_dropped(served, monkeypatch):
     monkeypatch.setattr("qkms_node.frontends.connection.WRITE_S", 0.05)
     await sent(served, b"GET /large HTTP/1.1\r\nHost: h\r\n\r\n" * 60)
-    await until(lambda: served.metric("qkms_connections_dropped_total", reason="timeout"))
+    await eventually(lambda: served.metric("qkms_connections_dropped_total", reason="timeout"))
 
 
 async def test_a_stop_lets_requests_finish(served, echo):

@@ -14,7 +14,8 @@ import pytest
 import uvloop
 from structlog.testing import capture_logs
 
-from protocols.listening import is_closed, listening, until
+from basics.eventually import eventually
+from protocols.listening import is_closed, listening
 from qkms import tls
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_dev.cluster.waits import patient
@@ -123,7 +124,7 @@ async def test_one_principal_gets_three_quarters(tmp_path):
         await opened(served, "bob")
         assert await is_closed((await served.connect())[0]), "nothing can make room"
         first[1].transport.abort()
-        await until(lambda: served.metric("qkms_connections") == 3)
+        await eventually(lambda: served.metric("qkms_connections") == 3)
         await opened(served, "alice")
 
 
@@ -145,7 +146,7 @@ async def test_handshakes_take_turns_with_other_work(tmp_path, monkeypatch):
         session.receive(b"")
         hello = session.drain()
         peers = [socket.create_connection(("127.0.0.1", served.port)) for _ in range(20)]
-        await until(lambda: served.metric("qkms_connections") == 20)
+        await eventually(lambda: served.metric("qkms_connections") == 20)
         for peer in peers:
             peer.sendall(hello)
             peer.setblocking(False)
@@ -278,14 +279,14 @@ def test_a_reset_is_noticed_although_uvloop_reports_it_only_once(tmp_path, monke
     async def reset():
         async with listening(tmp_path, Echo) as served:
             with await asyncio.to_thread(connect, served) as sock:
-                await until(lambda: served.listener._open if stage == "handshake" else Echo.callers)
+                await eventually(lambda: served.listener._open if stage == "handshake" else Echo.callers)
                 [accepted] = served.listener._open
                 sock.send(b"\x16")  # the node reads this instead of the error
             if stage == "request, then closed":
                 await asyncio.sleep(0.002)
                 accepted.session = None  # like a listener without TLS, which sends nothing when it closes
                 accepted.close()
-            await until(lambda: not served.metric("qkms_connections"))
+            await eventually(lambda: not served.metric("qkms_connections"))
 
     uvloop.run(reset())
 

@@ -12,6 +12,7 @@ import grpc.aio
 import httpx
 import pytest
 
+from basics.eventually import eventually
 from basics.leftovers import collector_off, list_calls, list_garbage
 from foreign_keys.issuers import Issuer, login_node
 from one_node.local_node import ALICE, BOB
@@ -26,7 +27,6 @@ from protocols.frontend_conditions import (
 from protocols.frontend_node import frontend_node
 from protocols.frontend_rows import list_rows
 from protocols.frontend_subject import MAX_CALLS, create_subject
-from protocols.listening import until
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import RateLimit, Rule
@@ -60,7 +60,7 @@ async def nothing_stays():
 
     with collector_off():
         yield
-        await until(is_clean)
+        await eventually(is_clean)
 
 
 async def denied(node, subject):
@@ -170,7 +170,7 @@ async def test_calls_that_wait_for_slow_cryptography(node, monkeypatch, end):
             proceed.clear()
             async with open_channel(BOB) as channel:
                 call = way(crypto_pb2_grpc.CryptoServiceStub(channel))
-                await until(lambda: started)
+                await eventually(lambda: started)
                 if end == "cancellation":
                     call.cancel()
                 elif end == "disconnection":
@@ -180,9 +180,9 @@ async def test_calls_that_wait_for_slow_cryptography(node, monkeypatch, end):
                     if hasattr(call, "read"):
                         assert len([each async for each in call]) == 1
                     await call.code()
-                await until(lambda: not slots.used)
+                await eventually(lambda: not slots.used)
                 proceed.set()
-                await until(lambda: all(lane._draining == 0 for lane in work._lanes))
+                await eventually(lambda: all(lane._draining == 0 for lane in work._lanes))
 
 
 @pytest.mark.parametrize("listener", ["vault", "kmip"])
@@ -201,7 +201,7 @@ async def test_unfinished_requests(node, listener, end):
     async with nothing_stays():
         _, writer = await asyncio.open_connection(host, port, ssl=context)
         writer.write(head + bytes(50_000))
-        await until(lambda: budget.used)
+        await eventually(lambda: budget.used)
         if end == "cut by the node":
             next(iter(connections)).abort()
         elif end == "reset":
@@ -209,7 +209,7 @@ async def test_unfinished_requests(node, listener, end):
                 socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
             )
         writer.transport.abort()
-        await until(lambda: not budget.used and not connections)
+        await eventually(lambda: not budget.used and not connections)
 
 
 async def test_logins(tmp_path):

@@ -8,9 +8,9 @@ import time
 
 import pytest
 
+from basics.eventually import eventually
 from one_node.local_node import BOB
 from protocols.frontend_node import frontend_node
-from protocols.listening import until
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_node.api import turns
@@ -108,7 +108,7 @@ def slow_down(monkeypatch, owner, name, concerns=lambda *_: True):
 
 async def check_that_bob_waits(node, monkeypatch, runs, requests):
     flood = asyncio.gather(*requests, return_exceptions=True)
-    await until(lambda: runs)
+    await eventually(lambda: runs)
     api = node.node.node._listeners.api
     for _ in range(20):
         assert await node.admin.random_bytes(1)
@@ -119,7 +119,7 @@ async def check_that_bob_waits(node, monkeypatch, runs, requests):
     monkeypatch.setattr(calls, "TURN_S", 1e9)
     assert not [each for each in await flood if isinstance(each, Exception)]
     assert len(runs) >= REQUESTS
-    await until(lambda: api.pipeline.limiter.bytes.used == 0)
+    await eventually(lambda: api.pipeline.limiter.bytes.used == 0)
 
 
 @pytest.mark.parametrize("step", STEPS)
@@ -151,8 +151,8 @@ async def test_rpc_requests_do_not_pile_up_behind_a_long_step(node, monkeypatch)
     batch = pb.BatchRequest(calls=[{"encrypt": LARGE}] * 70)
     flood = asyncio.gather(*[crypto(node.rpc).Batch(batch) for _ in range(REQUESTS)])
     lines = budget.intake._lines
-    await until(lambda: runs and BOB.uri in lines and len(lines[BOB.uri].waiting) >= REQUESTS - 2)
+    await eventually(lambda: runs and BOB.uri in lines and len(lines[BOB.uri].waiting) >= REQUESTS - 2)
     assert await crypto(node.rpc).RandomBytes(RANDOM)
     monkeypatch.setattr(turns, "TURN_S", 1e9)
     await flood
-    await until(lambda: budget.used == 0 and not lines)
+    await eventually(lambda: budget.used == 0 and not lines)

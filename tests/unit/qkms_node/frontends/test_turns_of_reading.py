@@ -5,7 +5,7 @@ import socket
 import time
 from types import SimpleNamespace
 
-from protocols.listening import until
+from basics.eventually import eventually
 from qkms_node.api import turns
 from qkms_node.api.caller import Caller
 from qkms_node.frontends.connection import Connection, ListenerProtocol
@@ -30,9 +30,9 @@ async def test_a_connection_of_an_overdrawn_principal_joins_the_queue(monkeypatc
     with far:
         protocol.turns.charge(("bob", "input"), time.perf_counter() - 86_400)
         far.send(b"request")
-        await until(lambda: not connection.is_reading())
+        await eventually(lambda: not connection.is_reading())
         assert protocol.received == []
         monkeypatch.setattr(turns, "TURN_S", 1e9)
-        await until(lambda: protocol.received == [b"request"])
+        await eventually(lambda: protocol.received == [b"request"])
         connection.abort()
         await asyncio.sleep(0)

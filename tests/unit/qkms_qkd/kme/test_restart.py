@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kmes.kme_network import KmeNetwork, eventually
+from basics.eventually import until
+from kmes.kme_network import KmeNetwork
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 
@@ -78,7 +79,7 @@ async def test_uncollected_keys_expire(tmp_path: Path) -> None:
         network.wait_stored("kme-1", "kme-2", 1)
         async with network.both_ends("kme-1", "kme-2") as (master, slave):
             [drawn] = await master.draw()
-            eventually("the key expires", lambda: any(e["event"] == "keys.expired" for e in network.log("kme-2")))
+            until(lambda: any(e["event"] == "keys.expired" for e in network.log("kme-2")), "the key expires")
             with pytest.raises(LinkError) as caught:
                 await slave.collect([drawn.key_id])
             assert caught.value.code == "KEY_NOT_FOUND"

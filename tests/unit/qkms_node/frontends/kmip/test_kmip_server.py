@@ -5,7 +5,8 @@ import random
 
 import pytest
 
-from protocols.listening import listening, until
+from basics.eventually import eventually
+from protocols.listening import listening
 from qkms_node.api.limiter import Budget
 from qkms_node.frontends.kmip.api import KmipApi
 from qkms_node.frontends.kmip.names import Operation, Tag
@@ -85,7 +86,7 @@ async def test_message_is_charged_until_it_is_answered(api, tmp_path, monkeypatc
         assert budget.used == 2 * 10_008
         go_on.set()
         assert await reader.read(1) == b"!"
-        await until(lambda: budget.used == 0)
+        await eventually(lambda: budget.used == 0)
 
 
 def zeros(size):
@@ -117,11 +118,11 @@ async def test_messages_beyond_the_budget_wait_unread(terse, tmp_path, monkeypat
             before = budget.used
             peers.append(await served.connect(served.client("disks")))
             peers[-1][1].write(data[:5_000])
-            await until(lambda before=before: budget.used > before)
+            await eventually(lambda before=before: budget.used > before)
         for _, writer in reversed(peers):
             writer.write(data[5_000:] + data)
         assert [await reader.readexactly(2) for reader, _ in peers] == [b"!!"] * 5
-        await until(lambda: budget.used == 0)
+        await eventually(lambda: budget.used == 0)
 
 
 @pytest.mark.parametrize("size", [5_000, 900_000])

@@ -12,7 +12,7 @@ import pytest
 
 from basics.eventually import eventually
 from one_node.local_node import ALICE, BOB, LocalNode, local_node
-from protocols.listening import is_closed, until
+from protocols.listening import is_closed
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import AsyncClient, QkmsError
 from qkms_client.types.access import AuditChain, AuditRecord
@@ -129,7 +129,7 @@ async def test_scrapes_need_no_audit_and_leave_no_record(
             async with AsyncClient(node.profile(BOB)) as kms:
                 with pytest.raises(QkmsError):
                     await kms.random_bytes(1, timeout=1)
-            await until(lambda: node.node.base.calls.failure)
+            await eventually(lambda: node.node.base.calls.failure)
             assert "qkms_raft_term" in (await get(node, "/metrics", alice)).text
             assert (await get(node, "/health/live", alice)).status_code == 200
     assert not any(b"metrics/read" in file.read_bytes() for file in (tmp_path / "data/audit").glob("calls-*"))

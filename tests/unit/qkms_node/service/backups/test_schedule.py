@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from basics.eventually import eventually
-from one_node.backup_site import BackupSite, until
+from one_node.backup_site import BackupSite
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of, number_of
 from qkms.branches import MAX_STARTS
 from qkms.fs.parts import parse_part
@@ -74,7 +74,7 @@ async def replace_shares(site):
     """Returns the backup with the new root that follows. There may be one before it, with the old root."""
     epoch = read(site.list()[-1]).active_epoch
     await site.kms.init_recovery(3, 2, replace=(await site.kms.get_recovery()).set_id)
-    await until(lambda: read(site.list()[-1]).active_epoch > epoch)
+    await eventually(lambda: read(site.list()[-1]).active_epoch > epoch)
     await site.wait_for_passes()
     return site.list()[-1]
 
@@ -122,7 +122,7 @@ async def test_neither_a_restored_nor_another_cluster_deletes_the_backups(site):
         assert set(site.list()) == {*lost, other}
         file = io.BytesIO(lost[0].read_bytes())
         await kms.restore_backup(file, "node-1", shares=shares, ignore_newer_backups=True)
-        await until(lambda: read(site.list()[-1]).active_epoch > read(lost[0]).active_epoch)
+        await eventually(lambda: read(site.list()[-1]).active_epoch > read(lost[0]).active_epoch)
         await site.wait_for_passes()
         assert read(site.list()[-1]).history == (await kms.status()).history.id
         newest = await site.wait_for_backup(site.pass_interval)
@@ -135,7 +135,7 @@ async def test_a_deleted_backup_is_made_again_once_and_then_reported(site):
         first = await site.start()
         site.clock.ahead_s += 1
         first.unlink()
-        await until(site.list)
+        await eventually(site.list)
         await site.wait_for_passes()
         await site.wait_for_failure("")
         [second] = site.list()
@@ -193,7 +193,7 @@ async def test_a_failure_is_reported_deletes_nothing_and_ends(site, monkeypatch,
             await site.pass_interval()
             texts = {"full": "No space left", "unreadable": "does not read back"}
             await site.wait_for_failure(texts.get(fault, fault))
-            await until(lambda: set(site.folder.glob("*.*")) == before)
+            await eventually(lambda: set(site.folder.glob("*.*")) == before)
         if fault == "sealed":
             await kms.unseal("node-1")
         await site.wait_for_failure("")
@@ -247,7 +247,7 @@ async def test_the_audit_copy_continues_after_a_torn_write_and_while_sealed(site
     async with site.run() as kms:
         await site.start()
         await kms.create_key("first")
-        await until(lambda: has(b"keys/first"))
+        await eventually(lambda: has(b"keys/first"))
         ledger = site.node.ledger()
     whole = b"".join(line + b"\n" for line in read_audit(site))
     file = site.list_audit()[-1]
@@ -260,7 +260,7 @@ async def test_the_audit_copy_continues_after_a_torn_write_and_while_sealed(site
     async with site.run(ledger=ledger) as kms:
         await kms.seal("node-1", even_if_last=True)
         await kms.disable_key("first")
-        await until(lambda: has(b"disable"))
+        await eventually(lambda: has(b"disable"))
     whole_lines = {line for line in read_audit(site) if line.endswith(b'"}')}
     check_chain(Head(0, MUTATIONS_GENESIS), sorted(whole_lines, key=number_of))
     assert not is_of_0_4 or file.read_bytes() == torn
@@ -272,7 +272,7 @@ async def test_the_audit_copy_goes_on_without_a_recovery_key(site):
         with site.node.machine.view() as state:
             del state.recovery[site.shares.set_id]
         await kms.create_key("without-recovery")
-        await until(lambda: any(b"without-recovery" in line for line in read_audit(site)))
+        await eventually(lambda: any(b"without-recovery" in line for line in read_audit(site)))
     check_chain(Head(0, MUTATIONS_GENESIS), read_audit(site))
 
 
@@ -282,7 +282,7 @@ async def test_the_audit_copy_reaches_back_to_the_oldest_backup_only(site):
         for number in range(4):
             await kms.create_key(f"key-{number}")
             await site.wait_for_backup(site.pass_interval)
-        await until(lambda: fields_of(read_audit(site)[-1])["revision"] > read(site.list()[-1]).revision)
+        await eventually(lambda: fields_of(read_audit(site)[-1])["revision"] > read(site.list()[-1]).revision)
     revisions = [fields_of(line)["revision"] for line in read_audit(site)]
     assert 1 < revisions[0] <= read(site.list()[0]).revision + 1
     assert revisions == list(range(revisions[0], revisions[-1] + 1))

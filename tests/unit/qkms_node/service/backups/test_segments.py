@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from one_node.backup_site import BackupSite, until
+from basics.eventually import eventually
+from one_node.backup_site import BackupSite
 from qkms.fs.parts import parse_part
 from qkms.fs.segment_files import read_segment
 from qkms_client.formats.backup_file import read_info
@@ -59,7 +60,7 @@ async def test_a_node_that_stops_writes_its_last_changes(site, monkeypatch, rota
             monkeypatch.setattr(schedule, name, 3600)
         if rotates_root:
             await kms.rotate_root()
-            await until(lambda: site.node.machine._state.active_epoch > read_epoch(site.list()[0]))
+            await eventually(lambda: site.node.machine._state.active_epoch > read_epoch(site.list()[0]))
         await kms.create_key("last")
     assert take_inventory(site.folder).histories[0].reaches[0].key_count == 1
     assert any(b"keys/last" in path.read_bytes() for path in site.list_audit())
@@ -79,7 +80,7 @@ async def test_a_folder_that_hangs_does_not_keep_the_process_from_ending(site, m
             await site.start()
             monkeypatch.setattr(BackupFolder, "require_identity", hang)
             await kms.create_key("last")
-            await until(lambda: len(hanging) > 2)
+            await eventually(lambda: len(hanging) > 2)
         assert all(thread.daemon for thread in hanging)
     finally:
         ended.set()
@@ -158,7 +159,7 @@ async def test_a_failing_folder_stops_no_call_and_gets_the_changes_later(site, m
         try:
             for number in range(12):
                 await kms.create_key(f"key-{number}")
-                await until(lambda: not site.node.machine._state.changes.rows)
+                await eventually(lambda: not site.node.machine._state.changes.rows)
                 assert 0 < site.read_metric("qkms_backup_buffered_bytes") <= limit
             await site.wait_for_failure(
                 {"full": "No space", "slow": "do not reach", "missing": "No such file"}[fault]
@@ -189,7 +190,7 @@ async def test_deleted_segments_are_made_up_for_but_not_again_and_again(site, mo
         await site.wait_for_passes()
         assert len(site.list()) == 2
         monkeypatch.setattr(schedule, "GAP_PAUSE_S", 0)
-        await until(lambda: len(site.list()) == 3)
+        await eventually(lambda: len(site.list()) == 3)
 
 
 async def test_root_rotations_push_no_regular_backup_out_and_old_segments_leave(site, monkeypatch):

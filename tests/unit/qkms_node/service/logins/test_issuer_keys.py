@@ -27,20 +27,13 @@ async def server(tmp_path):
 async def at(tmp_path, server):
     async with login_node(tmp_path) as started:
         await started.admin.create_issuer("ci", **server.settings())
-        await until(lambda: [view.fetched_ms for view in keys_of(started).list_views() if view.fetched_ms])
-        await until(lambda: not keys_of(started)._tasks)  # only then is the next fetch scheduled
+        await eventually(lambda: [view.fetched_ms for view in keys_of(started).list_views() if view.fetched_ms])
+        await eventually(lambda: not keys_of(started)._tasks)  # only then is the next fetch scheduled
         yield started
 
 
 def keys_of(at):
     return at.node.node._background.issuer_keys
-
-
-def until(condition):
-    async def check():
-        return condition()
-
-    return eventually(check)
 
 
 def pass_time(at, seconds):
@@ -80,7 +73,7 @@ async def test_withdrawn_key_stops_working(at, server, successors):
     server.issuers = [Issuer(server.url) for _ in range(successors)]
     await at.log_in(old.token())
     pass_time(at, issuer_keys.REFRESH_S)
-    await until(lambda: len(server.requests) == 4 and not keys_of(at)._tasks)
+    await eventually(lambda: len(server.requests) == 4 and not keys_of(at)._tasks)
     assert await reason_of(at.log_in(old.token())) == "LOGIN_REFUSED"
     assert bool(keys_of(at).list_warnings()) == (not successors)
 
@@ -96,17 +89,17 @@ async def test_revoking_logins_or_changing_the_address_drops_the_keys(at, server
     await at.log_in(server.issuers[0].token())
     await at.admin.update_issuer("ci", jwks_url=f"{server.url}/missing")
     assert await reason_of(at.log_in(server.issuers[0].token())) == "ISSUER_UNAVAILABLE"
-    await until(lambda: not list((at.node.config.node.data_dir / issuer_keys.FOLDER).iterdir()))
+    await eventually(lambda: not list((at.node.config.node.data_dir / issuer_keys.FOLDER).iterdir()))
 
 
 async def test_last_keys_serve_for_a_day_also_after_a_restart(at, server, tmp_path):
-    await until(lambda: not keys_of(at)._tasks)
+    await eventually(lambda: not keys_of(at)._tasks)
     ledger = at.node.ledger()
     await at.node.stop()
     server.responses[DISCOVERY] = 503, {}
     async with login_node(tmp_path, ledger=ledger) as again:
         await again.log_in(server.issuers[0].token())
-        await until(keys_of(again).list_warnings)
+        await eventually(keys_of(again).list_warnings)
         [warning] = [each for each in (await again.admin.status()).warnings if "issuers/ci" in each]
         assert "serve until" in warning
         assert "status 503" in warning
@@ -121,7 +114,7 @@ async def test_last_keys_serve_for_a_day_also_after_a_restart(at, server, tmp_pa
 
         server.responses.clear()
         pass_time(again, issuer_keys.MAX_AGE_MS / 1000 + issuer_keys.RETRY_S)
-        await until(lambda: not keys_of(again).list_warnings())
+        await eventually(lambda: not keys_of(again).list_warnings())
         await again.log_in(server.issuers[0].token())
 
 
@@ -153,9 +146,9 @@ async def test_issuers_that_hang_do_not_starve_the_others(at, server, monkeypatc
     monkeypatch.setattr(fetching, "TIMEOUT_S", 0.2)
     server.responses[DISCOVERY] = None
     pass_time(at, issuer_keys.REFRESH_S)
-    await until(keys_of(at).list_warnings)
+    await eventually(keys_of(at).list_warnings)
     await at.admin.create_issuer("later", **server.settings(jwks_url=f"{server.url}/later"))
-    await until(lambda: "/later" in server.requests or server.requests.count(DISCOVERY) > 10)
+    await eventually(lambda: "/later" in server.requests or server.requests.count(DISCOVERY) > 10)
     assert "/later" in server.requests
 
 

@@ -11,8 +11,9 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from basics.eventually import eventually
 from ledgers.ledger_world import request
-from one_node.backup_site import BackupSite, continue_alone, until
+from one_node.backup_site import BackupSite, continue_alone
 from qkms.fs.segment_files import read_segment
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import errors
@@ -48,12 +49,12 @@ async def outlive_fork(site):
     """Makes backups until retention has deleted the records around the history's start. Returns the last."""
     with site.node.machine.view() as state:
         history = state.history_id
-    await until(lambda: any(read_named_revision(path) >= history for path in site.list()))
-    await until(lambda: list(site.folder.glob(f"audit/test@{history}@*")))
+    await eventually(lambda: any(read_named_revision(path) >= history for path in site.list()))
+    await eventually(lambda: list(site.folder.glob(f"audit/test@{history}@*")))
     for name in "ab":
         await create(site, f"after-{history}-{name}")
         made = await site.wait_for_backup(site.pass_interval)
-    await until(lambda: not list(site.folder.glob(f"audit/test@{history}@*@000000000001-*")))
+    await eventually(lambda: not list(site.folder.glob(f"audit/test@{history}@*@000000000001-*")))
     return made
 
 
@@ -159,7 +160,7 @@ async def withdraw_and_outlive(site):
         await create(site, name)
         await site.wait_until_copied(f'keys/{name}"'.encode())
         await site.wait_for_backup(site.pass_interval)
-    await until(lambda: not is_copied(site, b"keys/between"))
+    await eventually(lambda: not is_copied(site, b"keys/between"))
 
 
 def is_copied(site, text):
@@ -192,7 +193,7 @@ async def test_a_later_historys_defence_outlasts_its_retention(site):
         survivor = site.node.ledger()
     moment = (datetime.now(UTC) + timedelta(milliseconds=1)).isoformat()
     async with site.run(ledger=continue_alone(survivor)):
-        await until(lambda: len(site.list()) > 1)
+        await eventually(lambda: len(site.list()) > 1)
         await withdraw_and_outlive(site)
         planned = await site.run_command(site.node, "restore", first, "--audit-until", moment, "--dry-run")
         kept = planned.stdout.partition("that stay in effect")[2].partition("that are undone")[0]
@@ -233,7 +234,7 @@ async def test_a_rehearsal_is_told_from_a_restore_even_if_production_is_idle(sit
     monkeypatch.setattr(schedule, "TIDY_S", 0.02)
     before = set(site.list())
     async with site.run(ledger=production):
-        await until(lambda: set(site.list()) - before)
+        await eventually(lambda: set(site.list()) - before)
         await site.wait_for_passes()
     [alive] = set(site.list()) - before
     with pytest.raises(click.UsageError, match=f"{alive.name}.* 1 key.*{rehearsed.name}.* 2 keys"):

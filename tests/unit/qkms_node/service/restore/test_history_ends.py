@@ -13,8 +13,9 @@ from pathlib import Path
 import click
 import pytest
 
+from basics.eventually import eventually
 from ledgers.ledger_world import request
-from one_node.backup_site import BackupSite, continue_alone, until
+from one_node.backup_site import BackupSite, continue_alone
 from one_node.local_node import local_node
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import AsyncClient, errors
@@ -71,7 +72,7 @@ async def begin(site):
 async def pass_time():
     """Returns a time between the changes so far and the next ones."""
     moment = datetime.now(UTC) + timedelta(milliseconds=1)
-    await until(lambda: datetime.now(UTC) > moment + timedelta(milliseconds=2))
+    await eventually(lambda: datetime.now(UTC) > moment + timedelta(milliseconds=2))
     return moment
 
 

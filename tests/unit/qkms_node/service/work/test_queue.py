@@ -7,7 +7,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -16,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from basics.eventually import eventually
+from basics.eventually import eventually, until
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, SIGNATURES
 from qkms_node.keys.errors import MaterialRejected, SecretWiped
@@ -72,8 +71,7 @@ def proc(pid, name):
 
 
 def ended(pid):
-    while proc(pid, "stat").rpartition(") ")[2][:1] not in ("", "Z"):
-        time.sleep(0.01)
+    until(lambda: proc(pid, "stat").rpartition(") ")[2][:1] in ("", "Z"))
 
 
 def sign_slowly(work, material):

@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from basics.eventually import until
 from basics.sample_files import NETWORK_TOML as GOOD
 from kmes.certificates import TestAuthority
-from kmes.kme_network import eventually, qkms_kme
+from kmes.kme_network import qkms_kme
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
@@ -146,7 +147,7 @@ def served(tmp_path: Path) -> Iterator[Served]:
 @pytest.mark.cluster
 @pytest.mark.slow
 async def test_a_key_crosses_three_sites_served_by_one_command(served: Served) -> None:
-    eventually("all sites are ready", lambda: served.log.read_text().count("kme.ready") == 3)
+    until(lambda: served.log.read_text().count("kme.ready") == 3, "all sites are ready")
     master, slave = served.link(1, 3), served.link(3, 1)
     drawn = await first_key(master)
     [got] = await slave.collect([drawn.key_id])

@@ -7,9 +7,10 @@ import httpx
 import pytest
 from msgspec.structs import replace
 
+from basics.eventually import until
 from basics.sample_files import NETWORK_TOML
 from kmes.certificates import TestAuthority
-from kmes.kme_network import KmeNetwork, eventually
+from kmes.kme_network import KmeNetwork
 from qkms_qkd.kme.config.network_file import parse_network
 from qkms_qkd.kme.config.resolution import resolve_settings, resolve_trust_domain
 from qkms_qkd.kme.config.settings import DATABASE_NAME, TlsSection
@@ -68,7 +69,7 @@ def running(tmp_path):
 
 
 def wait_logged(network, event):
-    eventually(event, lambda: any(line["event"] == event for line in network.log("kme-1")))
+    until(lambda: any(line["event"] == event for line in network.log("kme-1")), event)
 
 
 @pytest.mark.cluster

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from kmes.kme_network import KmeNetwork, eventually
+from basics.eventually import until
+from kmes.kme_network import KmeNetwork
 from qkms_qkd.errors import LinkError
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -138,7 +139,7 @@ async def test_a_wrong_clock_affects_ages_and_expiry(both: KmeNetwork) -> None:
         # By that clock, more than `max_uncollected_s` have passed since the draw.
         seen = len(both.log("kme-2"))
         both.set_kme_faults("kme-2", clock_s=2 * DAY_S)
-        eventually("expiry", lambda: any(e["event"] == "keys.expired" for e in both.log("kme-2")[seen:]))
+        until(lambda: any(e["event"] == "keys.expired" for e in both.log("kme-2")[seen:]), "expiry")
         with pytest.raises(LinkError) as caught:
             await there.collect([second.key_id])
         assert caught.value.code == "KEY_NOT_FOUND"

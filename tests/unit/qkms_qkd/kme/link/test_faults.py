@@ -2,7 +2,8 @@
 
 import pytest
 
-from kmes.kme_network import KmeNetwork, eventually
+from basics.eventually import until
+from kmes.kme_network import KmeNetwork
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -24,7 +25,7 @@ async def test_a_cut_link_is_down_and_produces_no_keys_until_it_is_repaired(
     changed = pair.set_faults(*end, cut=True)
     assert (changed["link_state"], changed["qber"], changed["skr_bps"]) == ("down", None, 0.0)
     async with pair.both_ends("kme-1", "kme-2") as (master, slave):
-        eventually("both ends see the cut", lambda: all_down(pair))
+        until(lambda: all_down(pair), "both ends see the cut")
         pair.wait_discarded("kme-1", "kme-2", 2)  # before that, an earlier report may still arrive at kme-2
         for link in (master, slave):
             status = await link.status()
@@ -35,7 +36,7 @@ async def test_a_cut_link_is_down_and_produces_no_keys_until_it_is_repaired(
         assert (await slave.collect([drawn.key_id]))[0].key == drawn.key
         pair.drain("kme-1", "kme-2")
         pair.set_faults(*end)
-        eventually("both ends see the link up", lambda: not all_down(pair))
+        until(lambda: not all_down(pair), "both ends see the link up")
         pair.wait_stored("kme-1", "kme-2", 2)
 
 
@@ -50,7 +51,7 @@ async def test_an_eavesdropper_raises_the_qber_and_stops_the_keys(pair: KmeNetwo
     pair.wait_discarded("kme-1", "kme-2", 2)  # before that, an earlier report may still arrive at kme-2
     async with pair.both_ends("kme-1", "kme-2") as (master, slave):
         for link, name in ((master, "kme-1"), (slave, "kme-2")):
-            eventually(f"{name} measures Eve", lambda name=name: measured(pair, name) > 0.11)
+            until(lambda name=name: measured(pair, name) > 0.11, f"{name} measures Eve")
             status = await link.status()
             assert status.qber == pytest.approx(0.0331 + 0.1 * (1 - 2 * 0.033), abs=1e-3)
             assert (status.up, status.skr_bps) == (True, 0.0)

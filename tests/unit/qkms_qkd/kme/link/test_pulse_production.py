@@ -9,7 +9,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from kmes.kme_network import KmeNetwork, eventually
+from basics.eventually import until
+from kmes.kme_network import KmeNetwork
 from qkd_rigs.bb84_runs import GOOD_LINK
 from qkms_qkd.bb84.physics.pulses import seeded_bits
 from qkms_qkd.kme.faults import Faults
@@ -161,12 +162,12 @@ def test_two_kmes_report_the_measurements_of_the_pulses(tmp_path: Path) -> None:
     if error correction fails.
     """
     with pulses_between(tmp_path, "length_km = 25.0\npulse_rate_hz = 2.0e7\nblock_s = 0.25\n") as network:
-        eventually("a block is measured", lambda: qber(network) is not None)
+        until(lambda: qber(network) is not None, "a block is measured")
         assert qber(network) == pytest.approx(0.033, abs=0.03)
-        eventually("a block has no secret bits", lambda: "NO_SECRET_BITS" in last_reason(network))
+        until(lambda: "NO_SECRET_BITS" in last_reason(network), "a block has no secret bits")
         network.set_faults("kme-1", "kme-2", intercept_resend=1.0)
-        eventually("Eve is measured", lambda: (qber(network) or 0) == pytest.approx(0.265, abs=0.06))
-        eventually("the block is discarded for it", lambda: "QBER_TOO_HIGH" in last_reason(network))
+        until(lambda: (qber(network) or 0) == pytest.approx(0.265, abs=0.06), "Eve is measured")
+        until(lambda: "QBER_TOO_HIGH" in last_reason(network), "the block is discarded for it")
         assert network.stored("kme-1", "kme-2") == 0
 
 
@@ -176,10 +177,7 @@ def test_two_kmes_share_keys_of_simulated_pulses(tmp_path: Path) -> None:
     """Blocks of two seconds. Each takes more than a second of computing on an idle core."""
     with pulses_between(tmp_path, "length_km = 0\npulse_rate_hz = 5.0e7\nblock_s = 2.0\n") as network:
         for here, there in (("kme-1", "kme-2"), ("kme-2", "kme-1")):
-            eventually(
-                f"five keys at {here}",
-                lambda here=here, there=there: network.stored(here, there) >= 5,
-            )
+            until(lambda here=here, there=there: network.stored(here, there) >= 5, f"five keys at {here}")
         assert qber(network) == pytest.approx(0.033, abs=0.003)
 
 

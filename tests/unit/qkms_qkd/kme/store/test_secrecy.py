@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from basics.eventually import until
 from kmes.key_encodings import forms
-from kmes.kme_network import KmeNetwork, eventually
+from kmes.kme_network import KmeNetwork
 from qkms_qkd.link import QkdKey
 from qkms_qkd.storage import KeyWrapError, WrappingKey, load_wrapping_key
 
@@ -80,9 +81,7 @@ async def test_a_delivered_key_is_gone_from_every_file(pair: KmeNetwork) -> None
         drawn = await master.draw(20)
         await slave.collect([key.key_id for key in drawn])
     gone = [wrapped[kme][key.key_id] for kme in pair.names for key in drawn]
-    eventually(
-        "even sealed forms are gone", lambda: not any(blob in text for blob in gone for text in texts(pair))
-    )
+    until(lambda: not any(blob in text for blob in gone for text in texts(pair)), "even sealed forms are gone")
     kept = [blob for kme in pair.names for blob in sealed_rows(pair, kme).values()]
     assert kept
     assert all(any(blob in text for text in texts(pair)) for blob in kept[:3])
