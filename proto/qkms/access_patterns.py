@@ -111,7 +111,7 @@ def check_action(pattern: str) -> str:
 
 def check_key(pattern: str) -> str:
     """Checks a pattern of key ids, SAE pairs or partners."""
-    if _find_scope(pattern):
+    if find_scope(pattern):
         return ""
     if pattern.lower().startswith(PAIRS.lower()):
         return _describe(pattern, "SAE pair", f"write {PAIRS}MASTER/SLAVE, with %2F for a / in an SAE id")
@@ -121,7 +121,7 @@ def check_key(pattern: str) -> str:
     if "*" in parts and DEFAULT_MOUNT in pattern.lower():
         advice = f"the ids of keys in {DEFAULT_MOUNT} have no prefix, and '*' also covers all other mounts"
         return _describe(pattern, "key", advice)
-    if parts and all(map(_find_scope, parts)):
+    if parts and all(map(find_scope, parts)):
         return _describe(pattern, "key", _suggest(parts))
     return _describe(pattern, "key", f"a key id is {KEY_ID_RULE}; * is the only wildcard")
 
@@ -135,7 +135,7 @@ def fold_denied_keys(actions: Sequence[str], keys: Sequence[str]) -> tuple[str, 
     matched = frozenset[str]().union(*map(match_actions, actions))
     folded = []
     for pattern in keys:
-        scope = matched & _find_scope(pattern)
+        scope = matched & find_scope(pattern)
         if scope & PAIR_ACTIONS:
             folded.append(pattern)
         if not scope or scope - PAIR_ACTIONS:
@@ -172,7 +172,7 @@ def find_problems(
     if invalid := list(_find_invalid(actions, keys)):
         yield from invalid
         return
-    scope = frozenset[str]().union(*map(_find_scope, keys))
+    scope = frozenset[str]().union(*map(find_scope, keys))
     for pattern in actions:
         matched = match_actions(pattern)
         if not matched & scope:
@@ -188,7 +188,7 @@ def find_problems(
             yield "actions", Text(f"{pattern!r} matches nothing on own keys", "give it a rule of its own")
     usable = scope & frozenset[str]().union(*map(match_actions, actions))
     for pattern in keys:
-        if usable and not usable & _find_scope(pattern):
+        if usable and not usable & find_scope(pattern):
             yield "keys", Text(f"{pattern!r} matches nothing with the rule's actions", _describe_scope(usable))
 
 
@@ -216,7 +216,7 @@ def match_actions(pattern: str) -> frozenset[str]:
     )
 
 
-def _find_scope(pattern: str) -> frozenset[str]:
+def find_scope(pattern: str) -> frozenset[str]:
     """Returns the actions whose resource a pattern in a rule's keys can match."""
     if pattern == "*":
         return ACTIONS

@@ -70,6 +70,12 @@ class Compiler:
             rules += self._roles[role_id]
         return Rules(tuple(rules), grants, self._admins)
 
+    def list_principals(self, state: State) -> set[str]:
+        """Returns every principal, or pattern of principals, that the configuration, a role or a grant names."""
+        holders = (*self.configured.items, *state.roles.values())
+        named = {pattern for each in holders for pattern in each.principals}  # type: ignore[attr-defined]
+        return named.union(self._admins, (grant.grantee for grant in state.grants.values()))
+
 
 def _rule(role: RoleRecord, policy: PolicyRecord, number: int, record: RuleRecord) -> Rule:
     return Rule(

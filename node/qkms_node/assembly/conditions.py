@@ -53,8 +53,9 @@ class Conditions:
         with self._store.view() as state:
             members = check_witnesses(state) + check_site_votes(state) + check_addresses(state, self._config.me)
             issuers = list(state.issuers)
+            keys = list(state.keys.counts["classical"])
         yield from members
-        yield from check_classical_parts(self._config, issuers, set(self._list_groups()))
+        yield from check_classical_parts(self._config, issuers, set(self._list_groups()), keys)
 
     def _list_groups(self) -> Iterator[tuple[str, str]]:
         for links in self._links:

@@ -1,5 +1,6 @@
 # Generated from the comments in the .proto files by scripts/generate_stubs.py. DO NOT EDIT!
 """The facts of each RPC, by its name in audit records and metrics."""
+
 from qkms.rpc_facts import Kind, RpcFacts
 
 RPCS = {
@@ -99,6 +100,7 @@ RPCS = {
     "PolicyService/GetTenant": RpcFacts(Kind.READ, secret=False),
     "PolicyService/ListGrants": RpcFacts(Kind.READ, secret=False),
     "PolicyService/ListIssuers": RpcFacts(Kind.READ, secret=False),
+    "PolicyService/ListPermissions": RpcFacts(Kind.READ, secret=False),
     "PolicyService/ListPolicies": RpcFacts(Kind.READ, secret=False),
     "PolicyService/ListRoles": RpcFacts(Kind.READ, secret=False),
     "PolicyService/ListTenants": RpcFacts(Kind.READ, secret=False),

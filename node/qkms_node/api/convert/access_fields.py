@@ -126,6 +126,13 @@ def parse_target(action: str, value: str) -> str:
     return value
 
 
+def guess_action(target: str) -> str:
+    """Returns an action that fits a key, an SAE pair or a partner, so that `parse_target` can validate it."""
+    if target.startswith(access_patterns.PAIRS):
+        return "northbound.draw"
+    return "partners.use" if target.startswith(access_patterns.PARTNERS) else "keys.get"
+
+
 def parse_grant_actions(value: Sequence[str]) -> tuple[str, ...]:
     """Validates the actions of a grant, which must be actions on keys."""
     if not 1 <= len(value) <= MAX_PATTERNS:
@@ -160,6 +167,19 @@ def quota(field: str, value: int) -> int:
     if value > MAX_QUOTA:
         raise InvalidField(field, f"is {value}, the limit is {MAX_QUOTA}; 0 stands for no quota")
     return value
+
+
+def required_labels(names: Sequence[str]) -> tuple[str, ...]:
+    """Validates the names of the labels that a tenant requires, and returns them in canonical order."""
+    if len(names) > MAX_PATTERNS:
+        raise InvalidField("required_labels", f"has {len(names)} names, the limit is {MAX_PATTERNS}")
+    for name in names:
+        if not 1 <= len(name) <= 63 or "=" in name or "," in name:
+            raise InvalidField(
+                "required_labels",
+                f"has {name[:63]!r}; give each name separately and without a value, with 1 to 63 characters",
+            )
+    return tuple(sorted(set(names)))
 
 
 def _rule(field: str, rule: pb.Rule) -> RuleRecord:

@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 from qkms.v1 import policy_pb2 as pb
+from qkms_node.access.permissions import Permission
 from qkms_node.access.policy import Explanation
 from qkms_node.api.convert.mapping import MessageOf
 from qkms_node.ledger.access.records import (
@@ -44,6 +45,8 @@ quotas = MessageOf(
     TenantRecord,
     given=("keys", "versions", "sessions"),
     name=lambda record: f"tenants/{record.tenant_id}",
+    max_rotation_period=lambda record: timedelta(milliseconds=record.max_rotation_period_ms or 0) or None,
+    required_labels=lambda record: record.required_labels or (),
     etag=format_etag,
 )
 """A tenant without its usage: the response to a mutation, and to its retries."""
@@ -88,6 +91,18 @@ def explanation(found: Explanation) -> pb.ExplainPolicyResponse:
             )
             for each in found.considered
         ],
+    )
+
+
+def permission(found: Permission) -> pb.Permission:
+    """What a rule or grant allows or denies."""
+    return pb.Permission(
+        principal=found.principal,
+        effect=pb.ALLOW if found.allow else pb.DENY,
+        actions=found.actions,
+        keys=found.keys,
+        rule=found.rule,
+        conditions=found.conditions,
     )
 
 

@@ -14,6 +14,7 @@ from qkms.plurals import count_of
 from qkms.v1 import common_pb2
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
+from qkms_node.ledger.keys.records import MAX_LABELS
 from qkms_node.service.ledger.freshness import Consistency, Level
 
 _LABEL = r"[A-Za-z0-9_-]{1,63}"
@@ -23,7 +24,6 @@ _VERSION_NAME = re.compile(r"(keys/[^/]+)/versions/([1-9][0-9]{0,8})")
 
 MAX_CONTEXT_PAIRS = limits.MAX_CONTEXT_PAIRS
 MAX_CONTEXT_BYTES = limits.MAX_CONTEXT_BYTES
-MAX_LABELS = 64
 MAX_PAGE = 1000
 DEFAULT_PAGE = 100
 
@@ -194,7 +194,7 @@ def duration_text(milliseconds: int) -> str:
 def grade(field: str, value: int) -> int:
     """A required grade; 0 means any."""
     if value and value not in {int(known) for known in Grade}:
-        raise InvalidField(field, f"is {value}, which is not a known grade")
+        raise InvalidField(field, f"is {value}, which is not a known grade that can be required")
     return value
 
 

@@ -6,6 +6,7 @@ A setting needs no code here if all its values are valid, and it has the same na
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from google.protobuf.duration_pb2 import Duration
 from msgspec import UNSET
 
 from qkms.v1 import key_pb2 as pb
@@ -19,6 +20,7 @@ from qkms_qkd.admission import MAX_QBER
 MAX_STALENESS_MS = 3_600_000
 MAX_LEAD_TIME_MS = 366 * 24 * 3600 * 1000
 MAX_PERIOD_MS = 3_653 * 24 * 3600 * 1000
+_LABEL = "labels."
 
 
 def new_key(identity: Request, request: pb.CreateKeyRequest, limits: LimitsSection) -> CreateKey:
@@ -46,12 +48,26 @@ def changes(request: pb.UpdateKeyRequest, limits: LimitsSection) -> KeyChanges:
     paths = list(request.update_mask.paths)
     if not paths:
         raise InvalidField("update_mask", f"names no field; it may name {', '.join(PATHS)}")
+    names = [path.removeprefix(_LABEL) for path in paths if path.startswith(_LABEL)]
+    paths = [path for path in paths if not path.startswith(_LABEL)]
     for path in paths:
         if path not in PATHS:
             raise InvalidField("update_mask", f"names {path[:80]!r}; it may name {', '.join(PATHS)}")
-    changed = KeyChanges(**_values(request.key, "key.", paths))
+    if names and "labels" in paths:
+        raise InvalidField("update_mask", "names both all labels and single ones; name only one of the two")
+    given = request.key.labels
+    edited = fields.labels({name: given.get(name, "") for name in names})
+    edits = {name: text if name in given else None for name, text in edited.items()}
+    changed = KeyChanges(**_values(request.key, "key.", paths), label_changes=edits or None)
     _check_period("key.rotation_period", changed.rotation_period_ms or 0, limits)
     return changed
+
+
+def max_rotation_period(value: Duration, limits: LimitsSection) -> int:
+    """Returns a tenant's longest rotation period in milliseconds, or 0 for none. A key must be able to have it."""
+    period_ms = fields.milliseconds("max_rotation_period", value, 1, MAX_PERIOD_MS) if value.ByteSize() else 0
+    _check_period("max_rotation_period", period_ms, limits)
+    return period_ms
 
 
 def algorithm(value: int) -> str:
@@ -147,5 +163,9 @@ _LEDGER_NAMES = {
 }
 """Settings that the ledger's commands name otherwise."""
 
-PATHS = tuple({own: path for path, own in _LEDGER_NAMES.items()}.get(f, f) for f in KeyChanges.__struct_fields__)
-"""What an update mask may name."""
+PATHS = tuple(
+    {own: path for path, own in _LEDGER_NAMES.items()}.get(f, f)
+    for f in KeyChanges.__struct_fields__
+    if f != "label_changes"
+)
+"""What an update mask may name, besides single labels."""

@@ -49,6 +49,6 @@ def _digest(request: Message) -> bytes:
     listing = type(request)()
     listing.CopyFrom(request)
     # These fields may differ between pages.
-    for field in ("page_token", "page_size", "consistency"):
+    for field in {"page_token", "page_size", "consistency"}.intersection(listing.DESCRIPTOR.fields_by_name):
         listing.ClearField(field)
     return hashlib.sha256(listing.SerializeToString(deterministic=True)).digest()[:_DIGEST_BYTES]

@@ -64,7 +64,7 @@ class ImportExportHandlers(Handlers):
             header=self._headers.make(wanted),
             wrapped_material=wrapped,
             version=version.version,
-            grade=int(version.grade),  # type: ignore[arg-type]
+            grade=messages.show_grade(self._keys.find_algorithm(key_id), version),
             method=int(method or 0),  # type: ignore[arg-type]
             import_name=request.import_name,
         )

@@ -61,7 +61,7 @@ class KeyHandlers(Handlers):
         key_id = fields.key_name("name", request.name)
         record = await self._keys.get(caller.principal, key_id, wanted)
         return pb.GetKeyResponse(
-            header=self._headers.make(wanted), key=messages.key(record, self._keys.find_first)
+            header=self._headers.make(wanted), key=messages.key(record, self._keys.describe(record))
         )
 
     @read("keys.list", cost=fields.estimate_page)
@@ -73,7 +73,7 @@ class KeyHandlers(Handlers):
         records, revision = await self._keys.page(caller.principal, passing, after, size, wanted)
         response = pb.ListKeysResponse(
             header=self._headers.make(wanted),
-            keys=[messages.key(r, self._keys.find_first) for r in records],
+            keys=[messages.key(r, self._keys.describe(r)) for r in records],
             next_page_token=paging.token(request, records[-1].key_id) if len(records) == size else "",
         )
         response.header.revision = revision
@@ -87,9 +87,10 @@ class KeyHandlers(Handlers):
         after = paging.number(paging.after(request, request.page_token))
         states = key_fields.version_states(list(request.states))
         records = await self._keys.versions(caller.principal, key_id, states, after, size, wanted)
+        algorithm = self._keys.find_algorithm(key_id)
         return pb.ListVersionsResponse(
             header=self._headers.make(wanted),
-            versions=[messages.version(key_id, record, ids) for record, ids in records],
+            versions=[messages.version(key_id, algorithm, record, ids) for record, ids in records],
             next_page_token=paging.token(request, str(records[-1][0].version)) if len(records) == size else "",
         )
 
@@ -259,10 +260,10 @@ class KeyHandlers(Handlers):
 def convert_key(keys: Keys, outcome: Outcome) -> pb.Key:
     """Converts the key that a mutation returned."""
     assert outcome.key is not None
-    return messages.key(outcome.key, keys.find_first)
+    return messages.key(outcome.key, keys.describe(outcome.key))
 
 
 def convert_version(keys: Keys, key_id: str, outcome: Outcome) -> pb.KeyVersion:
     """Converts the version that a mutation returned, with its provenance."""
     assert outcome.version is not None
-    return messages.version(key_id, *keys.with_provenance(key_id, outcome.version))
+    return messages.version(key_id, keys.find_algorithm(key_id), *keys.with_provenance(key_id, outcome.version))

@@ -148,6 +148,8 @@ def create_tenant(state: State, command: CreateTenant) -> Outcome:
         state.time_ms,
         state.time_ms,
         state.revision + 1,
+        command.max_rotation_period_ms,
+        command.required_labels,
     )
     state.tenants[record.tenant_id] = record
     return _changed(state, tenant=record)
@@ -155,7 +157,7 @@ def create_tenant(state: State, command: CreateTenant) -> Outcome:
 
 @applies(UpdateTenant)
 def update_tenant(state: State, command: UpdateTenant) -> Outcome:
-    """Replaces a tenant's description, principals and quotas; nothing is deleted if usage exceeds a new quota."""
+    """Replaces a tenant's content. Its keys stay as they are, even if they exceed a quota or break a rule."""
     old = find_record("tenants", state.tenants, command.tenant_id)
     require_revision("tenants", command.tenant_id, old.revision, command.expected_revision)
     record = replace(
@@ -165,6 +167,8 @@ def update_tenant(state: State, command: UpdateTenant) -> Outcome:
         max_keys=command.max_keys,
         max_versions=command.max_versions,
         max_sessions=command.max_sessions,
+        max_rotation_period_ms=command.max_rotation_period_ms,
+        required_labels=command.required_labels,
         update_ms=state.time_ms,
         revision=state.revision + 1,
     )

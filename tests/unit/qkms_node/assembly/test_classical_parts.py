@@ -7,6 +7,7 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from ledgers.ledger_world import new, request, seeded
 from qkd_rigs.topologies import edit_example
 from qkms.pki.algorithms import ML_DSA, P256
 from qkms.pki.authority import create_successor
@@ -18,6 +19,8 @@ from qkms_node.assembly.links import link_source
 from qkms_node.cli.init import command
 from qkms_node.config.node import load
 from qkms_node.config.sections import TrustDomain
+from qkms_node.ledger.commands import CreateKey
+from qkms_node.ledger.keys.internal import WRAPPING_RSA
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.client import KmeHttpClient
 from qkms_qkd.http.tls import TlsFiles
@@ -38,6 +41,15 @@ def init(tmp_path):
 
 def report(config, issuers=(), groups=()):
     return {each.kind.code: each for each in check_classical_parts(config, issuers, groups)}
+
+
+def test_the_hint_names_the_first_classical_keys_and_counts_the_others(init):
+    world = seeded()
+    algorithms = {"e": "RSA_2048", "d": "ED25519", "c": "ECDSA_P256_SHA256", "b": "RSA_3072_OAEP_SHA256"}
+    for key_id, algorithm in (algorithms | {"a": "ML_DSA_65", WRAPPING_RSA: "RSA_4096"}).items():
+        assert world.do(CreateKey(request(), key_id, algorithm, 0, 0, {}, new(1))).changed
+    [hint] = check_classical_parts(init(), (), (), world.state.keys.counts["classical"])
+    assert "the key b; the key c; the key d; 1 more key (see `qkms keys list`)" in hint
 
 
 def test_the_default_is_classical_and_a_move_warns(init, tmp_path, monkeypatch):
