@@ -90,6 +90,11 @@ class ConsistencyType(click.ParamType):  # type: ignore[type-arg]  # not generic
         raise click.BadParameter(f"{value!r} {problem}", ctx, param)
 
 
+description = click.option(
+    "--description", help="Free text to store with the record. Without it, `update` keeps the present one."
+)
+
+
 def rotation_period(command: Command, *, accepted: str = "a --rotation-period under an hour") -> Command:
     """Adds --rotation-period and --yes, which `confirm_period` reads."""
     command = click.option("--yes", is_flag=True, help=f"Accept {accepted} without asking.")(command)

@@ -11,6 +11,8 @@ import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
+from itertools import chain, islice
+from tempfile import SpooledTemporaryFile
 from typing import Any, TypeAlias
 
 import click
@@ -34,6 +36,8 @@ _COMMAND = re.compile(r"(`[^`]+`\S*|\b(?:sudo|kubectl|qkms|qkms-node) .*?(?:[.,;
 Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
 
 _OMITTED = frozenset({"header"})
+_BATCH = 100
+_SPOOLED_BYTES = 8 << 20
 
 
 def plain(value: Any) -> Json:
@@ -70,6 +74,19 @@ def plain_fields(record: Any) -> dict[str, Json]:
 def print_json(value: Any, *, err: bool = False) -> None:
     """Prints one line of JSON on stdout, or on stderr."""
     click.echo(json.dumps(plain(value), ensure_ascii=False), err=err)
+
+
+def print_json_array(values: Iterable[Any]) -> None:
+    """Prints the same as `print_json` of a list, but holds only a few values at a time.
+
+    If `values` raises, the array stays open, so that no parser takes a part for the whole.
+    """
+    remaining = iter(values)
+    separator = "["
+    while batch := list(islice(remaining, _BATCH)):
+        click.echo(separator + json.dumps(plain(batch), ensure_ascii=False)[1:-1], nl=False)
+        separator = ", "
+    click.echo("[]" if separator == "[" else "]")
 
 
 def print_lines(*lines: str, err: bool = False) -> None:
@@ -133,6 +150,26 @@ def print_table(
     headings = [column.upper() for column in optional]
     print_painted(format_table(lines, headings))
     return list_omitted(lines, headings)
+
+
+def print_long_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+    """Prints a table of any length like `print_table`.
+
+    The widths of the columns are known only after the last row. For a pipe, a long table waits in a temporary file
+    until then.
+    """
+    if is_terminal():
+        print_table(columns, rows)
+        return
+    widths = [0] * len(columns)
+    with SpooledTemporaryFile(_SPOOLED_BYTES, "w+", encoding="utf-8", newline="\n") as waiting:
+        for cells in chain([[column.upper() for column in columns]], (list(map(_cell, row)) for row in rows)):
+            widths = list(map(max, widths, map(len, cells)))
+            waiting.write("\t".join(cells) + "\n")  # cells have no control characters
+        waiting.seek(0)
+        while batch := list(islice(waiting, _BATCH)):
+            padded = ("  ".join(map(str.ljust, line[:-1].split("\t"), widths)).rstrip() for line in batch)
+            click.echo("\n".join(padded))
 
 
 def print_fields(fields: Iterable[tuple[str, object]]) -> None:

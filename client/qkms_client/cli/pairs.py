@@ -1,6 +1,7 @@
 """Parses the `name=value` options of contexts and labels."""
 
 import re
+from typing import Any
 
 import click
 
@@ -16,6 +17,20 @@ literal_option = click.option(
     callback=lambda ctx, _, value: ctx.meta.update({_LITERAL: value}),
     help="Take each NAME=VALUE as one pair, even if it looks like several, or has white space at an end.",
 )
+
+
+class LabelName(click.ParamType[str]):
+    """The name of one label. A pair or a list would silently match no label."""
+
+    name = "name"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Returns the name. Raises click.BadParameter."""
+        if not value or "=" in value or "," in value:
+            self.fail(
+                f"{value!r} is not the name of one label; leave out the value, or repeat the option", param, ctx
+            )
+        return str(value)
 
 
 def pairs(values: tuple[str, ...], option: str, *, is_existing: bool = False) -> dict[str, str]:

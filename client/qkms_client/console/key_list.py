@@ -10,7 +10,7 @@ from qkms_client.console.layout import MAX_ROWS, PAGE, first, page_layout, shown
 from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
 from qkms_client.console.new_key import open_new_key_dialog
-from qkms_client.descriptions.keys import describe_state, is_fixed, name_deletion
+from qkms_client.descriptions.keys import describe_required_grade, describe_state, is_fixed, name_deletion
 from qkms_client.errors import QkmsError
 from qkms_client.types import Key, KeyState, VersionState
 
@@ -120,7 +120,7 @@ def _describe(key: Key, grade: str) -> dict[str, str]:
         describe_state(key).lower(),
         str(key.primary_version or ""),
         grade,
-        str(key.required_grade or ""),
+        describe_required_grade(key),
         name_deletion(key.protection.deletion) if key.protection else "",
         "never" if is_fixed(key) else shown(key.next_rotation_time),
         ", ".join(f"{name}={value}" for name, value in key.labels.items()),

@@ -67,7 +67,7 @@ def _show_versions(monitor: Monitor, key: Key, versions: list[KeyVersion], reloa
             state = timeline.describe_state(version)
             grade = f"grade {version.grade}, root epoch {version.root_epoch}"
             if version.protection_grade and version.protection_grade is not version.grade:
-                grade += f", protected by {version.protection_grade}"
+                grade += f", stored under a {version.protection_grade} root"
             ui.label(f"Version {version.version}: {state}, {grade}, created {shown(version.create_time)}")
             is_usable = version.state in (VersionState.ACTIVE, VersionState.DEACTIVATED)
             if is_usable and key.algorithm in WITH_PUBLIC_KEY:

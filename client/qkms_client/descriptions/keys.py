@@ -35,6 +35,18 @@ def describe_state(key: Key) -> str:
     return key.kmip.state.name if key.kmip and key.state is KeyState.ENABLED else key.state.name
 
 
+def name_quantum_safety(key: Key) -> str:
+    """Returns `yes`, `no` or `unknown`."""
+    return "unknown" if key.quantum_safe is None else "yes" if key.quantum_safe else "no"
+
+
+def describe_required_grade(key: Key) -> str:
+    """Returns the required grade, or an empty text. For a classical key, it says that only the root has it."""
+    if not key.required_grade:
+        return ""
+    return f"{key.required_grade}{' (root only)' if key.quantum_safe is False else ''}"
+
+
 def is_fixed(key: Key) -> bool:
     """Whether a key is never rotated, even if it has a schedule from an earlier release."""
     return key.protection is not None and key.protection.rotation is KeyRotation.FIXED
@@ -44,9 +56,11 @@ def list_facts(key: Key) -> Facts:
     """What there is to say about a key besides its name and labels, by field. Unset fields are left out."""
     facts: dict[str, object] = {
         "algorithm": key.algorithm,
+        "quantum-safe": name_quantum_safety(key),
         "state": describe_state(key),
         "KMIP state": key.kmip and key.state is KeyState.DISABLED and key.kmip.state.name,
         "primary version": key.primary_version or "none",
+        "primary since": key.primary_time,
         "newest version": key.version_count != key.primary_version and key.version_count,
         "staged version": key.staged_version,
         **_describe_protection(key),
@@ -54,7 +68,7 @@ def list_facts(key: Key) -> Facts:
         **_describe_schedule(key),
         "min decrypt version": key.min_decrypt_version,
         "min encrypt version": key.min_encrypt_version,
-        "required grade": key.required_grade,
+        "required grade": describe_required_grade(key),
         "prefers QKD": key.prefer_qkd,
         "refuses relays": key.refuse_relays,
         "max QBER": key.max_qber and f"{key.max_qber:.2%}",
@@ -63,6 +77,7 @@ def list_facts(key: Key) -> Facts:
         "allows older versions": key.allow_older_versions,
         "compromised decrypts": key.allow_compromised_decrypt,
         "max staleness": key.max_staleness or "none: every use asks a quorum",
+        "breaks tenant's rules": "; ".join(key.broken_rules),
         "created": key.create_time,
         "creator": key.creator,
         "deleted": key.delete_time,

@@ -50,17 +50,17 @@ class AccessCalls(Runner):
         policy: str | Policy,
         rules: Iterable[Rule],
         *,
-        description: str = "",
+        description: str | None = None,
         etag: str | None = None,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Policy:
-        """Replaces the whole policy, including its description.
+        """Replaces all rules of a policy.
 
         Args:
             policy: The policy or its name.
             rules: From 1 to 64 rules, each of which allows or denies actions.
-            description: A note for people who read the record.
+            description: Replaces the description. By default, it stays.
             etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
                 record since.
 
@@ -175,18 +175,18 @@ class AccessCalls(Runner):
         *,
         principals: Iterable[str],
         policies: Iterable[str],
-        description: str = "",
+        description: str | None = None,
         etag: str | None = None,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> AccessRole:
-        """Replaces the whole role, including its description.
+        """Replaces all principals and policies of a role.
 
         Args:
             role: The role or its name.
             principals: Patterns of the principals that have the role.
             policies: The names of the policies that apply to those principals.
-            description: A note for people who read the record.
+            description: Replaces the description. By default, it stays.
             etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
                 record since.
 

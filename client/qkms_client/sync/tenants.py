@@ -12,7 +12,7 @@ from qkms_client.flows.access import policy as flows
 from qkms_client.sync.runner import Runner
 from qkms_client.transport.base_client import new_request_id
 from qkms_client.types import names
-from qkms_client.types.access import Explanation, Grant, Tenant
+from qkms_client.types.access import Explanation, Grant, Permissions, Tenant
 from qkms_client.types.enums import Grade
 
 
@@ -28,10 +28,15 @@ class TenantCalls(Runner):
         max_sessions: int = 0,
         principals: Iterable[str] = (),
         description: str = "",
+        max_rotation_period: timedelta | None = None,
+        required_labels: Iterable[str] = (),
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Tenant:
-        """Creates a tenant, which puts quotas on a group of keys.
+        """Creates a tenant, which puts quotas and rules on a group of keys.
+
+        The rules hold for every protocol. Keys that already break one stay usable; to find them, call
+        `list_keys(tenant=tenant_id, breaks_rules=True)`.
 
         Args:
             tenant_id: The name of the new tenant. Its keys are those whose ids begin with `{tenant_id}.` or
@@ -41,6 +46,9 @@ class TenantCalls(Runner):
             max_sessions: The quota of open sessions.
             principals: Patterns of the principals whose sessions and KMIP objects count towards the quotas.
             description: A note for people who read the record.
+            max_rotation_period: Each key must rotate at least this often. A new key that names no period gets this
+                one.
+            required_labels: The names of the labels that each key must have, with values that are not empty.
 
         Raises:
             TenantExists: A tenant with this name exists.
@@ -54,7 +62,16 @@ class TenantCalls(Runner):
             max_versions=max_versions,
             max_sessions=max_sessions,
         )
-        return self._run(flows.change(self._shared, flows.TENANTS, request, pb.CreateTenantResponse, timeout))
+        return self._run(
+            flows.change_tenant(
+                self._shared,
+                request,
+                pb.CreateTenantResponse,
+                max_rotation_period,
+                tuple(required_labels) or None,
+                timeout,
+            )
+        )
 
     def update_tenant(
         self,
@@ -64,12 +81,14 @@ class TenantCalls(Runner):
         max_versions: int = 0,
         max_sessions: int = 0,
         principals: Iterable[str] = (),
-        description: str = "",
+        description: str | None = None,
+        max_rotation_period: timedelta | None = None,
+        required_labels: Iterable[str] | None = None,
         etag: str | None = None,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Tenant:
-        """Replaces the whole tenant. A quota that you leave out is removed.
+        """Replaces the quotas and principals of a tenant. A quota that you leave out is removed.
 
         Args:
             tenant: The tenant or its name.
@@ -77,7 +96,9 @@ class TenantCalls(Runner):
             max_versions: The quota of versions that are not destroyed.
             max_sessions: The quota of open sessions.
             principals: Patterns of the principals whose sessions and KMIP objects count towards the quotas.
-            description: A note for people who read the record.
+            description: Replaces the description. By default, it stays.
+            max_rotation_period: Replaces that rule, and a period of 0 removes it. By default, it stays.
+            required_labels: Replaces all required labels. By default, they stay.
             etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
                 record since.
 
@@ -95,7 +116,11 @@ class TenantCalls(Runner):
             max_versions=max_versions,
             max_sessions=max_sessions,
         )
-        return self._run(flows.change(self._shared, flows.TENANTS, request, pb.UpdateTenantResponse, timeout))
+        return self._run(
+            flows.change_tenant(
+                self._shared, request, pb.UpdateTenantResponse, max_rotation_period, required_labels, timeout
+            )
+        )
 
     def delete_tenant(
         self,
@@ -242,7 +267,7 @@ class TenantCalls(Runner):
         """Returns whether a call would be allowed, with the rule that decides it and the reason.
 
         Args:
-            principal: The principal that would make the call.
+            principal: The principal that would make the call, or a short name for it, such as `pay-api`.
             action: The action, such as `crypto.decrypt`.
             key: The key of the call, if the action concerns one.
             context_keys: The names in the call's context.
@@ -251,3 +276,27 @@ class TenantCalls(Runner):
         return self._run(
             flows.explain_policy(self._shared, principal, action, key, context_keys, grade, consistency, timeout)
         )
+
+    def list_permissions(
+        self,
+        principal: str | None = None,
+        action: str | None = None,
+        key: str | None = None,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Permissions:
+        """Returns who may do what, with the denials that limit it.
+
+        The node decides as it does on real calls, from its roles, grants, defaults and `node.toml`. Without a
+        principal, the caller needs `roles.list` besides `policies.explain`.
+
+        Args:
+            principal: Selects one principal, which may have a short name such as `pay-api`; by default, all.
+            action: Selects one action, such as `crypto.decrypt`; by default, all.
+            key: Selects one key; by default, all.
+
+        Raises:
+            InvalidField: The short name may stand for several principals; the error names them.
+        """
+        return self._run(flows.list_permissions(self._shared, principal, action, key, consistency, timeout))

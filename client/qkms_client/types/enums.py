@@ -37,13 +37,18 @@ class VersionFormat(_Number):
 
 
 class Grade(_Number):
-    """Origin of a key's secrecy: a root seeded by post-quantum key exchange, QKD or both, or imported material."""
+    """Origin of a key's secrecy: a root seeded by post-quantum key exchange, QKD or both, or imported material.
+
+    An RSA, ECDSA or Ed25519 key from the cluster is CLASSICAL under any root, because a quantum computer could
+    break it.
+    """
 
     UNSPECIFIED = 0
     PQC = 1
     QKD = 2
     QKD_PQC = 3
     IMPORTED = 4
+    CLASSICAL = 5
 
     def __str__(self) -> str:
         return "QKD+PQC" if self is Grade.QKD_PQC else self.name
@@ -52,7 +57,7 @@ class Grade(_Number):
         """Whether this grade meets `required`. QKD and PQC do not substitute for each other."""
         if required is Grade.UNSPECIFIED or self is required:
             return True
-        return self is Grade.QKD_PQC and required is not Grade.IMPORTED
+        return self is Grade.QKD_PQC and required in (Grade.PQC, Grade.QKD)
 
 
 class Algorithm(StrEnum):

@@ -1,10 +1,12 @@
-"""Finds the quotas of a tenant, and the restrictions of a key, that an update drops or relaxes."""
+"""Finds the quotas and rules of a tenant, and the restrictions of a key, that an update drops or relaxes."""
 
 from collections.abc import Iterator, Mapping
+from datetime import timedelta
 from typing import Any
 
 from qkms.access_patterns import covers
 from qkms.durations import describe_duration
+from qkms_client.descriptions.inventory import describe_period
 from qkms_client.types import Key
 from qkms_client.types.access import Tenant
 
@@ -22,8 +24,15 @@ def compare_tenant(old: Tenant, given: Mapping[str, Any]) -> Iterator[str]:
         now = given[f"max_{what}"]
         if was and not 0 < now <= was:
             yield f"may have {now or 'any number of'} {what}, in place of {was}"
-    if old.max_sessions and (freed := [each for each in old.principals if not covers(given["principals"], each)]):
-        yield f"no longer limits the sessions of {', '.join(freed)}"
+    if freed := [each for each in old.principals if not covers(given["principals"], each)]:
+        yield f"no longer counts the KMIP objects and the sessions of {', '.join(freed)}"
+    period = given["max_rotation_period"]
+    if old.max_rotation_period and period is not None and not timedelta() < period <= old.max_rotation_period:
+        allowed = f"a rotation period of {describe_period(period)}" if period else "keys that never rotate"
+        yield f"accepts {allowed}, in place of {describe_period(old.max_rotation_period)}"
+    labels = given["required_labels"]
+    if labels is not None and (dropped := [name for name in old.required_labels if name not in labels]):
+        yield f"no longer requires the label {', '.join(dropped)}"
 
 
 def compare_key(old: Key, given: Mapping[str, Any]) -> Iterator[str]:

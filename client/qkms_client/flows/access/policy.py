@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
@@ -11,8 +12,9 @@ from qkms.v1 import policy_pb2 as pb
 from qkms_client.codec import decode_access as decode
 from qkms_client.codec.decode import header
 from qkms_client.codec.issuers import decode_issuer
-from qkms_client.consistency import Consistency
+from qkms_client.consistency import Consistency, duration
 from qkms_client.transport.calls.call import SharedState, call
+from qkms_client.transport.failures.upgrades import SettingIgnored
 from qkms_client.transport.flow import Flow
 from qkms_client.types import access as t
 from qkms_client.types.enums import Grade
@@ -60,6 +62,31 @@ def change(
     return of.decode(getattr(result, of.field), header(result.header), result.replayed)
 
 
+def change_tenant(
+    shared: SharedState,
+    request: pb.CreateTenantRequest | pb.UpdateTenantRequest,
+    response: type[Message],
+    period: timedelta | None,
+    labels: Iterable[str] | None,
+    timeout: float | None,
+) -> Flow[t.Tenant]:
+    """Creates or updates a tenant with these rules, where None leaves a rule out of the request.
+
+    A node of 0.12.0 drops the rules and makes the rest of the change. This flow then raises SettingIgnored.
+    """
+    if period is not None:
+        request.max_rotation_period.CopyFrom(duration(period))
+    if labels is not None:
+        request.required_labels.CopyFrom(pb.LabelNames(names=labels))
+    made = yield from change(shared, TENANTS, request, response, timeout)
+    if (period and not made.max_rotation_period) or (request.required_labels.names and not made.required_labels):
+        raise SettingIgnored(
+            f"{made.name} was stored without its rules for keys, because the node runs an older release; "
+            "upgrade every node, and then set the rules by an update"
+        )
+    return made
+
+
 def delete(shared: SharedState, request: Message, response: type[Message], timeout: float | None) -> Flow[bool]:
     """Deletes a record. Returns whether the request had already taken effect."""
     result: Any = yield from call(shared, request, response, timeout=timeout)
@@ -104,9 +131,34 @@ def explain_policy(
     timeout: float | None,
 ) -> Flow[t.Explanation]:
     """ExplainPolicy."""
-    if key and not key.startswith((PAIRS, PARTNERS)):
-        key = key_name(key)
-    request = pb.ExplainPolicyRequest(principal=principal, action=action, key=key or "", context_keys=context_keys)
+    request = pb.ExplainPolicyRequest(
+        principal=principal, action=action, key=_name_target(key), context_keys=context_keys
+    )
     request.grade = (grade or Grade.UNSPECIFIED).value  # type: ignore[assignment]
     response = yield from call(shared, request, pb.ExplainPolicyResponse, consistency=consistency, timeout=timeout)
     return decode.explanation(response)
+
+
+def list_permissions(
+    shared: SharedState,
+    principal: str | None,
+    action: str | None,
+    key: str | None,
+    consistency: Consistency | None,
+    timeout: float | None,
+) -> Flow[t.Permissions]:
+    """Reads all pages of ListPermissions. The time limit applies to each page."""
+    request = pb.ListPermissionsRequest(principal=principal or "", action=action or "", key=_name_target(key))
+    found: list[t.Permission] = []
+    while True:
+        page = yield from call(
+            shared, request, pb.ListPermissionsResponse, consistency=consistency, timeout=timeout
+        )
+        found += map(decode.permission, page.permissions)
+        request.page_token = page.next_page_token
+        if not request.page_token:
+            return t.Permissions(tuple(found), page.principal, tuple(page.namesakes), page.header.node_id)
+
+
+def _name_target(key: str | None) -> str:
+    return key_name(key) if key and not key.startswith((PAIRS, PARTNERS)) else key or ""

@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 PAGE = "develop/keys.md"
 SECTIONS = (
     "Create a key",
+    "Take an inventory",
     "Choose an algorithm",
     "Rotate a key",
     "Publish the next version first",

@@ -35,6 +35,8 @@ STRICT = f"policy create N {ALLOW} --deny crypto.decrypt"
 ROLE = f"{STRICT}; policy create N-2 {ALLOW}; role create N --policy N --policy N-2 --principal a --principal b"
 TENANT = "tenant create N --max-keys 5 --max-sessions 9 --principal a"
 KEY = "keys create N --required-context tenant --max-staleness 10s"
+RULES = "tenant create N --max-rotation-period 90d --require-label owner"
+LABELLED = "keys create N --label a=1 --label b=2"
 TRIMMED = "keys create N; keys rotate N; keys update N --min-decrypt-version 2"
 
 # The commands to run first, the update, and a part of its warning. N stands for a new name.
@@ -67,6 +69,13 @@ WIDENING = [
     (TENANT, "tenant update N --max-keys 5", "any number of sessions, in place of 9"),
     (TENANT, "tenant update N --max-keys 6 --max-sessions 9 --principal a", "6 keys, in place of 5"),
     (TENANT, "tenant update N --max-keys 5 --max-sessions 9 --principal b", "the sessions of a"),
+    ("tenant create N --principal a", "tenant update N --max-keys 5", "the KMIP objects and the sessions of a"),
+    (RULES, "tenant update N --max-rotation-period 91d", "91 days, in place of 90 days"),
+    (RULES, "tenant update N --max-rotation-period 0", "keys that never rotate"),
+    (RULES, "tenant update N --require-label team", "no longer requires the label owner"),
+    (RULES, "tenant update N --clear-required-labels", "no longer requires the label owner"),
+    (LABELLED, "keys update N --label a=3", "loses the label b=2"),
+    (LABELLED, "keys update N --clear-labels", "loses the label a=1"),
     (KEY, "keys update N --required-context table", "no longer requires tenant in the context"),
     (KEY, "keys update N --clear-required-context", "no longer requires tenant in the context"),
     (KEY, "keys update N --max-staleness 1m", "without a quorum for 1 minute, in place of 10 seconds"),
@@ -80,6 +89,10 @@ NARROWING = [
     (STRICT, "policy update N --allow crypto.encrypt --key 'pay.*' --own-keys --deny 'crypto.d*'"),
     (ROLE, "role update N --policy policies/N --principal a --principal b"),
     (TENANT, "tenant update N --max-keys 4 --max-versions 7 --max-sessions 9 --principal '*'"),
+    (RULES, "tenant update N --max-rotation-period 30d --require-label owner --require-label team"),
+    (RULES, "tenant update N --max-keys 5"),
+    (LABELLED, "keys update N --label a=3 --label b=2"),
+    (LABELLED, "keys update N --add-label c=3 --remove-label a"),
     (KEY, "keys update N --required-context tenant --required-context table --max-staleness 0"),
 ]
 

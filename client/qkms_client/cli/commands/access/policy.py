@@ -14,10 +14,10 @@ from qkms_client.cli.commands.access.issuer_warnings import warn_about_administr
 from qkms_client.cli.commands.access.policy_rules import rule_options, rules_of
 from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.options import GRADES, Settings
-from qkms_client.cli.output import deleted, print_json, print_lines, print_table, table
+from qkms_client.cli.output import deleted, print_json, print_lines, print_table, table, warn
 from qkms_client.cli.widening.policies import compare_rules, describe_conditions
 from qkms_client.cli.widening.review import report_replay, review, yes_option
-from qkms_client.types.access import Explanation, Policy
+from qkms_client.types.access import Explanation, Permissions, Policy
 
 
 @click.group(cls=VerbGroup)
@@ -47,12 +47,12 @@ def policy() -> None:
 @options.request_id
 @options.common
 def create_policy(
-    settings: Settings, policy_id: str, description: str, request_id: UUID | None, **given: Any
+    settings: Settings, policy_id: str, description: str | None, request_id: UUID | None, **given: Any
 ) -> None:
     """Create a policy from options, or from a file."""
     rules = rules_of(**given)
     with settings.client() as client:
-        made = client.create_policy(policy_id, rules, description=description, request_id=request_id)
+        made = client.create_policy(policy_id, rules, description=description or "", request_id=request_id)
     _show_policies(settings, [made], single=True)
 
 
@@ -66,13 +66,13 @@ def create_policy(
 def update_policy(
     settings: Settings,
     policy_id: str,
-    description: str,
+    description: str | None,
     yes: bool,
     etag: str | None,
     request_id: UUID | None,
     **given: Any,
 ) -> None:
-    """Replace the rules and the description of a policy.
+    """Replace the rules of a policy.
 
     A change that may widen access is shown first, and needs a confirmation or --yes.
     """
@@ -149,25 +149,73 @@ def explain(
     context_keys: tuple[str, ...],
     grade: str | None,
 ) -> None:
-    """Explain whether a call is allowed, and why.
+    """Explain whether a call is allowed, or list who may do what.
 
     Shows whether PRINCIPAL may perform ACTION on KEY, and which rule decides. The exit code is 3 if not.
-    For the actions of encryptors, KEY is saePairs/MASTER/SLAVE; for a mount of Vault's API, MOUNT: with a colon;
-    for a partner, partners/ID.
+    PRINCIPAL may be a short name, such as pay-api. For the actions of encryptors, KEY is saePairs/MASTER/SLAVE;
+    for a mount of Vault's API, MOUNT: with a colon; for a partner, partners/ID.
+
+    With '*' for any of the three, it lists all permissions and denials that fit the others.
+
+    \b
+    Examples:
+      qkms policy explain pay-api crypto.decrypt pay
+      qkms policy explain '*' crypto.decrypt pay
+      qkms policy explain pay-api '*' '*'
     """
+    if "*" in (principal, action, key):
+        if context_keys or grade:
+            raise click.UsageError("give '*' without --context-key and --grade: the list shows each condition")
+        _list_permissions(settings, *(None if each == "*" else each for each in (principal, action, key)))
+        return
     warn_about_context_keys("--context-key", context_keys)
     with settings.client() as client:
         found = client.explain_policy(
             principal, action, key, context_keys=context_keys, grade=GRADES[grade] if grade else None
         )
+        _report_name(principal, found)
         if found.allowed:
-            warn_about_administration(client, principal, action)
+            warn_about_administration(client, found.principal or principal, action)
     if settings.json:
         print_json(found)
     else:
         _print_explanation(found)
     if not found.allowed:
         raise click.exceptions.Exit(REFUSED)
+
+
+def _list_permissions(settings: Settings, principal: str | None, action: str | None, key: str | None) -> None:
+    with settings.client() as client:
+        found = client.list_permissions(principal, action, key)
+    if principal:
+        _report_name(principal, found)
+    if settings.json:
+        print_json(found)
+        return
+    rows = [
+        (
+            each.principal,
+            "allow" if each.allow else "deny",
+            ",".join(each.actions),
+            ",".join(each.keys),
+            each.rule,
+            "; ".join(each.conditions),
+        )
+        for each in found.permissions
+    ]
+    print_table(("principal", "effect", "actions", "keys", "rule", "conditions"), rows)
+    print_lines(
+        f"qkms: a deny wins over every allow; `configuration` is the node.toml of {found.node_id}", err=True
+    )
+
+
+def _report_name(name: str, found: Explanation | Permissions) -> None:
+    if found.principal not in ("", name):
+        print_lines(f"qkms: {name} stands for {found.principal}", err=True)
+    if found.namesakes:
+        warn(
+            f"this is about the common name {name}; give the whole name to ask about {', '.join(found.namesakes)}"
+        )
 
 
 def _print_explanation(found: Explanation) -> None:
@@ -197,8 +245,9 @@ def _show_policies(settings: Settings, policies: list[Policy], *, single: bool =
             ",".join(r.actions),
             ",".join(r.keys),
             describe_conditions(r),
+            p.description if number == 0 else None,
         )
         for p in policies
         for number, r in enumerate(p.rules)
     ]
-    print_table(("policy", "rule", "effect", "actions", "keys", "conditions"), rows)
+    print_table(("policy", "rule", "effect", "actions", "keys", "conditions", "description"), rows)

@@ -49,7 +49,7 @@ def role() -> None:
 @click.argument("role_id")
 @principals_option
 @policies_option
-@click.option("--description", default="", help="Free text to store with the record.")
+@options.description
 @click.option("--yes", is_flag=True, help="Accept a deny for a principal that looks mistyped.")
 @options.request_id
 @options.common
@@ -58,6 +58,7 @@ def create_role(settings: Settings, role_id: str, yes: bool, request_id: UUID | 
     with settings.client() as client:
         if not yes:
             _confirm_principals(client, given["principals"], given["policies"])
+        given["description"] = given["description"] or ""
         made = client.create_role(role_id, request_id=request_id, **given)
     _show_roles(settings, [made], single=True)
 
@@ -66,7 +67,7 @@ def create_role(settings: Settings, role_id: str, yes: bool, request_id: UUID | 
 @click.argument("role_id")
 @principals_option
 @policies_option
-@click.option("--description", default="", help="Free text to store with the record.")
+@options.description
 @yes_option
 @options.etag
 @options.request_id
@@ -155,7 +156,12 @@ def _show_roles(settings: Settings, roles: list[AccessRole], *, single: bool = F
         print_json(roles[0] if single else roles)
         return
     rows = [
-        (r.role_id, ",".join(r.principals), ",".join(p.removeprefix("policies/") for p in r.policies))
+        (
+            r.role_id,
+            ",".join(r.principals),
+            ",".join(p.removeprefix("policies/") for p in r.policies),
+            r.description,
+        )
         for r in roles
     ]
-    print_table(("role", "principals", "policies"), rows)
+    print_table(("role", "principals", "policies", "description"), rows)

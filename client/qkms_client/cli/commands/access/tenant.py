@@ -1,7 +1,8 @@
 """`qkms tenant` and `qkms grant`: quotas, and temporary delegation of permissions."""
 
+from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID, uuid4
 
 import click
@@ -11,16 +12,25 @@ from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.access_warnings import warn_about_context_keys, warn_about_principals
 from qkms_client.cli.options import Command, Settings
-from qkms_client.cli.output import print_json, print_table, warn
+from qkms_client.cli.output import plain_fields, print_json, print_lines, print_table, warn
+from qkms_client.cli.pairs import LabelName
+from qkms_client.cli.periods import Period
 from qkms_client.cli.widening.limits import compare_tenant
 from qkms_client.cli.widening.review import report_replay, review, yes_option
+from qkms_client.descriptions.inventory import describe_period
+from qkms_client.errors import QkmsError
 from qkms_client.types.access import Grant, Tenant
+
+if TYPE_CHECKING:
+    from qkms_client.sync.client import Client
+
+_SETTINGS = ("max rotation period", "required labels", "description")
 
 
 @click.group(cls=VerbGroup)
 @options.global_options
 def tenant() -> None:
-    """Manage tenants and their quotas.
+    """Manage tenants: quotas, and rules for keys.
 
     A tenant's keys are those whose id begins with the tenant's id and a dot or colon.
 
@@ -28,6 +38,7 @@ def tenant() -> None:
     Examples:
       qkms tenant create acme --max-keys 100 --max-versions 1000
       qkms keys create acme.payments
+      qkms tenant create pay --max-rotation-period 365d --require-label owner
     """
 
 
@@ -67,7 +78,20 @@ def _quotas(command: Command) -> Command:
             metavar="PATTERN",
             help="Principals whose sessions count; may be repeated.",
         ),
-        click.option("--description", default="", help="Free text to store with the record."),
+        options.description,
+        click.option(
+            "--max-rotation-period",
+            type=Period(0, options.MAX_UINT32),
+            callback=lambda _, __, seconds: None if seconds is None else timedelta(seconds=seconds),
+            help="Keys must rotate at least this often, such as 365d. Also the default of new keys. 0: no rule.",
+        ),
+        click.option(
+            "--require-label",
+            "required_labels",
+            multiple=True,
+            type=LabelName(),
+            help="Each key must have this label; may be repeated.",
+        ),
     ):
         command = option(command)
     return command
@@ -79,29 +103,47 @@ def _quotas(command: Command) -> Command:
 @options.request_id
 @options.common
 def create_tenant(settings: Settings, tenant_id: str, request_id: UUID | None, **given: Any) -> None:
-    """Create a tenant; existing keys with its prefix count."""
+    """Create a tenant; existing keys with its prefix count.
+
+    Existing keys that break one of its rules are listed, and stay usable.
+    """
+    given["description"] = given["description"] or ""
     with settings.client() as client:
-        _show_quotas(settings, client.create_tenant(tenant_id, request_id=request_id, **given))
+        _show_change(settings, client, client.create_tenant(tenant_id, request_id=request_id, **given), given)
 
 
 @tenant.command("update")
 @click.argument("tenant_id")
 @_quotas
+@click.option("--clear-required-labels", is_flag=True, help="Require no labels.")
 @yes_option
 @options.etag
 @options.request_id
 @options.common
-def update_tenant(settings: Settings, tenant_id: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
-    """Replace the quotas of a tenant.
+def update_tenant(
+    settings: Settings,
+    tenant_id: str,
+    clear_required_labels: bool,
+    yes: bool,
+    request_id: UUID | None,
+    **given: Any,
+) -> None:
+    """Replace the quotas of a tenant, or change its rules for keys.
 
     Keys, versions and sessions above the new quotas remain. A quota that is left out or raised is shown first,
-    and needs a confirmation or --yes.
+    and needs a confirmation or --yes, as does a relaxed rule. A rule that is left out stays. Existing keys that
+    break a rule are listed, and stay usable.
     """
+    if clear_required_labels and given["required_labels"]:
+        raise click.UsageError("give --require-label or --clear-required-labels, not both")
+    if not (clear_required_labels or given["required_labels"]):
+        given["required_labels"] = None
     name = f"tenants/{tenant_id.removeprefix('tenants/')}"
-    hint = "the update replaces all quotas and principals; repeat those to keep"
+    hint = "the update replaces all quotas and principals, and --require-label all labels; repeat those to keep"
     with settings.client() as client:
         review(name, lambda: client.get_tenant(name), lambda old: compare_tenant(old, given), hint, yes=yes)
-        _show_quotas(settings, made := client.update_tenant(tenant_id, request_id=request_id, **given))
+        made = client.update_tenant(tenant_id, request_id=request_id, **given)
+        _show_change(settings, client, made, given)
     report_replay(name, made.replayed)
 
 
@@ -111,7 +153,7 @@ def update_tenant(settings: Settings, tenant_id: str, yes: bool, request_id: UUI
 @options.request_id
 @options.common
 def delete_tenant(settings: Settings, tenant_id: str, etag: str | None, request_id: UUID | None) -> None:
-    """Delete a tenant and its quotas; its keys remain."""
+    """Delete a tenant with its quotas and rules; its keys remain."""
     with settings.client() as client:
         client.delete_tenant(tenant_id, etag=etag, request_id=request_id)
     _done(settings, "deleted", f"tenants/{tenant_id.removeprefix('tenants/')}")
@@ -213,22 +255,48 @@ def _show_tenants(settings: Settings, tenants: list[Tenant], *, single: bool = F
             _used(t.versions, t.max_versions),
             _used(t.sessions, t.max_sessions),
             ",".join(t.principals),
+            *_list_settings(t),
         )
         for t in tenants
     ]
-    print_table(("tenant", "keys", "versions", "sessions", "principals"), rows)
+    print_table(("tenant", "keys", "versions", "sessions", "principals", *_SETTINGS), rows)
 
 
-def _show_quotas(settings: Settings, tenant: Tenant) -> None:
+def _show_change(settings: Settings, client: "Client", tenant: Tenant, given: Mapping[str, Any]) -> None:
+    """Shows a stored tenant and, if the command has set a rule, the keys that break its rules."""
     warn_about_principals(tenant.name, tenant.principals)
     if tenant.max_sessions and not tenant.principals:
         warn("--max-sessions limits nothing without --principal")
+    sets_rule = given["max_rotation_period"] or given["required_labels"]
+    broken = _find_broken_rules(client, tenant) if sets_rule else None
     if settings.json:
-        print_json(tenant)
+        print_json({**plain_fields(tenant), **({"broken_rules": broken} if sets_rule else {})})
         return
     limits = [limit or "no limit" for limit in (tenant.max_keys, tenant.max_versions, tenant.max_sessions)]
-    row = (tenant.tenant_id, *limits, ",".join(tenant.principals))
-    print_table(("tenant", "max keys", "max versions", "max sessions", "principals"), [row])
+    row = (tenant.tenant_id, *limits, ",".join(tenant.principals), *_list_settings(tenant))
+    print_table(("tenant", "max keys", "max versions", "max sessions", "principals", *_SETTINGS), [row])
+    if broken:
+        print_lines("", "Of the keys that you may list, these break the rules. They stay usable:")
+        print_table(("key", "broken rules"), [(key_id, "; ".join(rules)) for key_id, rules in broken.items()])
+    elif broken is not None:
+        print_lines("", "None of the keys that you may list breaks the rules.")
+
+
+def _find_broken_rules(client: "Client", tenant: Tenant) -> dict[str, tuple[str, ...]] | None:
+    """Returns the broken rules by key id, or None if they are unknown. The tenant is stored by now in any case."""
+    try:
+        found = client.list_keys(tenant=tenant.tenant_id, breaks_rules=True, page_size=500)
+        return {key.key_id: key.broken_rules for key in found}
+    except QkmsError as error:
+        warn(
+            f"it is unknown which keys break the rules: {error}. To list them, run "
+            f"`qkms keys list --tenant {tenant.tenant_id} --breaks-rules`"
+        )
+        return None
+
+
+def _list_settings(tenant: Tenant) -> tuple[object, ...]:
+    return describe_period(tenant.max_rotation_period), ",".join(tenant.required_labels), tenant.description
 
 
 def _used(used: int, limit: int) -> str:

@@ -11,7 +11,7 @@ from qkms.fs.bounded import read_file
 from qkms.fs.text import decode_if_text
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.settings import arguments, review_settings, update_options
-from qkms_client.cli.commands.keys.tables import show_keys, show_versions
+from qkms_client.cli.commands.keys.tables import show_key, show_versions
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.periods import confirm_period
@@ -46,11 +46,13 @@ def _read_ticket(given: str | None) -> str | None:
 def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
     """Change the given settings of a key.
 
-    A value that relaxes a restriction is shown first, and needs a confirmation or --yes.
+    A value that relaxes a restriction, drops labels, or rotates a signing key at once is shown first, and needs a
+    confirmation or --yes.
 
     \b
-    Example:
+    Examples:
       qkms keys update payments --rotation-period 90d --deletion-protection
+      qkms keys update payments --add-label owner=billing
     """
     wanted = arguments(given)
     confirm_period(given["rotation_period"], yes=yes)
@@ -60,7 +62,7 @@ def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID 
             changed = client.update_key(key, etag=etag, request_id=request_id, **wanted)
         except ValueError as error:
             raise click.UsageError(str(error)) from error
-    show_keys(settings, [changed], single=True)
+    show_key(settings, changed)
     report_replay(changed.name, changed.replayed)
 
 
@@ -75,7 +77,7 @@ def delete(settings: Settings, key: str, etag: str, request_id: UUID | None) -> 
     Its name cannot be used again.
     """
     with settings.client() as client:
-        show_keys(settings, [client.delete_key(key, etag=etag, request_id=request_id)], single=True)
+        show_key(settings, client.delete_key(key, etag=etag, request_id=request_id))
 
 
 @click.command()

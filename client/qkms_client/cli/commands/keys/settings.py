@@ -1,8 +1,8 @@
 """The settings of a key as options of `qkms keys create` and `qkms keys update`, each defined once."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, TypeVar
 
@@ -11,13 +11,18 @@ import click
 from qkms.cli.parameters import Duration
 from qkms_client.cli import options
 from qkms_client.cli.options import GRADES
-from qkms_client.cli.pairs import literal_option, pairs
+from qkms_client.cli.output import warn
+from qkms_client.cli.pairs import LabelName, literal_option, pairs
 from qkms_client.cli.widening.limits import KEY_RESTRICTIONS, compare_key
-from qkms_client.cli.widening.review import review
+from qkms_client.cli.widening.review import Risk, review
+from qkms_client.descriptions.key_updates import is_due_at_once, list_dropped_labels, surprises_verifiers
 from qkms_client.types import Key
 
 F = TypeVar("F", bound=Callable[..., Any])
 Option = Callable[[Any], Any]
+
+_LABELS = Risk("This drops labels", "may lose labels")
+_SIGNATURES = Risk("This may interrupt the verification of signatures", "may rotate at once")
 
 
 @dataclass(frozen=True)
@@ -58,13 +63,42 @@ def arguments(given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def review_settings(read: Callable[[str], Key], key: str, wanted: Mapping[str, Any], *, yes: bool) -> None:
-    """Shows the restrictions that an update with these `arguments` relaxes. Raises click.UsageError."""
+    """Shows what an update with these `arguments` relaxes, drops or sets off. Raises click.UsageError."""
+    name = f"keys/{key.removeprefix('keys/')}"
+    if "labels" in wanted and wanted.keys() & {"add_labels", "remove_labels"}:
+        raise click.UsageError("give --add-label and --remove-label without --label or --clear-labels")
     if wanted.keys() & KEY_RESTRICTIONS:
         hint = (
             "--required-context replaces all names; repeat those to keep" if wanted.get("required_context") else ""
         )
-        name = f"keys/{key.removeprefix('keys/')}"
         review(name, lambda: read(key), lambda old: compare_key(old, wanted), hint, yes=yes)
+    if "labels" in wanted:
+        review(
+            name,
+            lambda: read(key),
+            lambda old: (f"loses the label {each}" for each in list_dropped_labels(old, wanted["labels"])),
+            "to keep the other labels, use --add-label and --remove-label",
+            yes=yes,
+            risk=_LABELS,
+        )
+    if wanted.get("rotation_period"):
+        _review_period(name, lambda: read(key), wanted, yes=yes)
+
+
+def _review_period(name: str, read: Callable[[], Key], wanted: Mapping[str, Any], *, yes: bool) -> None:
+    """An early rotation does harm only if verifiers must know the new public key, so others just get a warning."""
+
+    def compare(old: Key) -> Iterator[str]:
+        if not is_due_at_once(old, wanted["rotation_period"], datetime.now(UTC)):
+            return
+        cause = "because its primary version is older than the new period"
+        if surprises_verifiers(old, wanted.get("lead_time")):
+            yield f"rotates at once, {cause}, and verifiers reject its signatures until they have the new key"
+        else:
+            warn(f"{name} begins its next rotation at once, {cause}")
+
+    hint = "to publish each version before it signs, add --lead-time 15m"
+    review(name, read, compare, hint, yes=yes, risk=_SIGNATURES)
 
 
 def _with(added: list[Option | None], command: F) -> F:
@@ -117,6 +151,30 @@ SETTINGS = (
         lambda given: pairs(given, "--label") or None,
     ),
     Setting(
+        "add_labels",
+        None,
+        click.option(
+            "--add-label",
+            "add_labels",
+            multiple=True,
+            metavar="NAME=VALUE",
+            help="Set this label, and keep the others; may be repeated.",
+        ),
+        lambda given: pairs(given, "--add-label") or None,
+    ),
+    Setting(
+        "remove_labels",
+        None,
+        click.option(
+            "--remove-label",
+            "remove_labels",
+            multiple=True,
+            type=LabelName(),
+            help="Remove this label, and keep the others; may be repeated.",
+        ),
+        lambda names: names or None,
+    ),
+    Setting(
         "required_grade",
         options.required_grade,
         options.required_grade,
@@ -135,7 +193,9 @@ SETTINGS = (
     Setting(
         "rotation_period",
         options.rotation_period,
-        partial(options.rotation_period, accepted="a relaxed restriction, or a --rotation-period under an hour,"),
+        partial(
+            options.rotation_period, accepted="dropped labels, a relaxed restriction, or a risky --rotation-period"
+        ),
         _to_timedelta,
     ),
     Setting("lead_time", _lead_time, _lead_time, _to_timedelta),

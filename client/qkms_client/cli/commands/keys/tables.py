@@ -1,94 +1,76 @@
 """Formats keys, versions and events for output. Scripts rely on the tables that a pipe gets, so those stay."""
 
-from dataclasses import astuple
+from collections.abc import Iterable
 from datetime import UTC, datetime
+from itertools import chain, islice
+
+import click
 
 from qkms.cli.tables import is_terminal
 from qkms.cli.times import format_for_stdout
-from qkms.durations import describe_duration
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_fields, print_json, print_lines, print_table
-from qkms_client.descriptions.keys import describe_state, is_fixed, list_facts, name_deletion
+from qkms_client.cli.output import (
+    print_fields,
+    print_json,
+    print_json_array,
+    print_lines,
+    print_long_table,
+    print_table,
+)
+from qkms_client.descriptions.inventory import COLUMNS, describe_period, format_csv, list_cells
+from qkms_client.descriptions.keys import describe_state, is_fixed, list_facts, name_deletion, name_quantum_safety
 from qkms_client.types import Grade, Key, KeyEvent, KeyVersion, VersionFormat, VersionState
 
 
-def show_keys(settings: Settings, keys: list[Key], *, single: bool = False, wide: bool = False) -> None:
-    """Prints keys as JSON or a table; on a terminal, a single key has one field per line."""
+def show_key(settings: Settings, key: Key) -> None:
+    """Prints one key as JSON, with one field per line on a terminal, or as a table of one row in a pipe."""
     if settings.json:
-        print_json(keys[0] if single else keys)
-    elif wide or not is_terminal():
-        _print_wide(keys, with_protection=wide)
-    elif single:
-        [key] = keys
+        print_json(key)
+    elif is_terminal():
         labels = [("label", f"{name}={value}") for name, value in sorted(key.labels.items())]
         print_fields([("key", key.key_id), *list_facts(key).items(), *labels])
     else:
-        columns = ("key", "algorithm", "state", "primary", "deletion", "rotates")
-        print_table(columns, map(_summarize, keys), optional=columns[3:])
+        print_table(list(COLUMNS), [list_cells(key)])
+
+
+def show_keys(settings: Settings, keys: Iterable[Key], *, wide: bool = False, as_csv: bool = False) -> None:
+    """Prints keys as JSON, CSV or a table, without holding them all."""
+    if settings.json:
+        print_json_array(keys)
+    elif as_csv:
+        remaining = iter(keys)
+        first = list(islice(remaining, 1))  # a refused listing must not look like an empty one
+        for line in format_csv(chain(first, remaining)):
+            click.echo(line)
+    elif wide or not is_terminal():
+        print_long_table(list(COLUMNS), map(list_cells, keys))
+    else:
+        columns = (
+            "key",
+            "algorithm",
+            "state",
+            "primary",
+            "deletion",
+            "rotates",
+            "since",
+            "period",
+            "quantum-safe",
+        )
+        print_table(columns, map(_summarize, keys), optional=("quantum-safe", *columns[3:-1]))
 
 
 def _summarize(key: Key) -> tuple[object, ...]:
-    rotates = "never" if is_fixed(key) else key.next_rotation_time and key.next_rotation_time.date()
-    deletion = key.protection and name_deletion(key.protection.deletion).upper()
-    return key.key_id, key.algorithm, describe_state(key), key.primary_version or None, deletion, rotates
-
-
-def _list_protection(key: Key) -> tuple[object, ...]:
-    properties = astuple(key.protection) if key.protection else (None,) * 4
-    return *(each or None for each in properties), key.kmip and key.kmip.state
-
-
-def _print_wide(keys: list[Key], *, with_protection: bool) -> None:
-    rows = [
-        (
-            k.key_id,
-            k.algorithm,
-            k.state.name,
-            k.primary_version or None,
-            k.version_count,
-            k.create_time,
-            k.next_rotation_time,
-            k.required_grade,
-            "yes" if k.prefer_qkd else None,
-            "yes" if k.refuse_relays else None,
-            f"{k.max_qber:.2%}" if k.max_qber else None,
-            ",".join(k.required_context) or None,
-            "yes" if k.allow_leases else None,
-            "yes" if k.allow_older_versions else None,
-            describe_duration(k.lead_time.total_seconds()) if k.lead_time else None,
-            k.staged_version or None,
-            k.creator,
-            _labels(k),
-            *(_list_protection(k) if with_protection else ()),
-        )
-        for k in keys
-    ]
-    columns = (
-        "key",
-        "algorithm",
-        "state",
-        "primary",
-        "newest",
-        "created",
-        "next rotation",
-        "required grade",
-        "prefers QKD",
-        "refuses relays",
-        "max QBER",
-        "required context",
-        "leases",
-        "allows older",
-        "lead time",
-        "staged",
-        "creator",
-        "labels",
-        *(("deletion", "rotation", "export", "encryption", "KMIP state") if with_protection else ()),
+    return (
+        key.key_id,
+        key.algorithm,
+        describe_state(key),
+        key.primary_version or None,
+        key.protection and name_deletion(key.protection.deletion).upper(),
+        "never" if is_fixed(key) else key.next_rotation_time and key.next_rotation_time.date(),
+        key.primary_time and key.primary_time.date(),
+        None if is_fixed(key) else describe_period(key.rotation_period),
+        name_quantum_safety(key),
     )
-    print_table(columns, rows)
-
-
-def _labels(key: Key) -> str:
-    return ",".join(f"{name}={value}" for name, value in sorted(key.labels.items()))
 
 
 def show_versions(
@@ -133,9 +115,9 @@ def _note_all(version: KeyVersion) -> str:
 
 
 def _note(version: KeyVersion) -> str:
-    """Ends with the protection of an imported version, which its grade does not show, and any partner."""
-    is_shown = version.grade is Grade.IMPORTED and version.state is not VersionState.DESTROYED
-    protection = f"protected by {version.protection_grade}" if is_shown and version.protection_grade else ""
+    """Ends with the root of an imported or classical version, which its grade does not show, and any partner."""
+    is_shown = version.grade in (Grade.IMPORTED, Grade.CLASSICAL) and version.state is not VersionState.DESTROYED
+    protection = f"stored under a {version.protection_grade} root" if is_shown and version.protection_grade else ""
     partner = version.partner
     shared = f"shared with {partner.partner_id}" if partner else ""
     is_current = version.state in (VersionState.PRE_ACTIVATION, VersionState.ACTIVE)

@@ -3,7 +3,7 @@
 import click
 
 from qkms.errors import InvalidInput
-from qkms_client.cli.commands.keys.tables import show_keys
+from qkms_client.cli.commands.keys.tables import show_key
 from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn
@@ -29,7 +29,7 @@ def import_backup(settings: Settings, key: str, source: str, *, exportable: bool
     if settings.json:
         print_json(done)
         return
-    show_keys(settings, [done.key], single=True)
+    show_key(settings, done.key)
     versions = f"version {last}" if first == last else f"versions {first} to {last}"
     change = (
         ", and now its minimum versions" if done.raised_minimum else "; nothing changed" * done.already_imported

@@ -1,0 +1,45 @@
+"""Selects keys from a listing by the conditions that a node's filter lacks."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Self
+
+from qkms.key_ids import tenant_of
+from qkms_client.errors import UpgradeRequired
+from qkms_client.types import Key
+
+
+@dataclass(frozen=True)
+class Selection:
+    """Conditions that a key must all meet. `Client.list_keys` explains them; an empty one is always met."""
+
+    tenant: str
+    primary_before: datetime | None
+    without_labels: tuple[str, ...]
+    breaks_rules: bool
+
+    @classmethod
+    def of(cls, tenant: str, older_than: timedelta | None, without: Iterable[str], *, breaks_rules: bool) -> Self:
+        """Takes the arguments of `list_keys`, and counts the age from now."""
+        before = None if older_than is None else datetime.now(UTC) - older_than
+        return cls(tenant.removeprefix("tenants/"), before, tuple(without), breaks_rules)
+
+    def matches(self, key: Key) -> bool:
+        """Whether the key meets the conditions. Raises UpgradeRequired if its node does not tell its age."""
+        if self.tenant and tenant_of(key.key_id) != self.tenant:
+            return False
+        if self.without_labels and all(map(key.labels.get, self.without_labels)):
+            return False
+        if self.breaks_rules and not key.broken_rules:
+            return False
+        return self.primary_before is None or _is_older(key, self.primary_before)
+
+
+def _is_older(key: Key, time: datetime) -> bool:
+    if key.primary_version and not key.primary_time and not key.delete_time:
+        raise UpgradeRequired(
+            f"the node does not tell since when the primary version of {key.name} is in use, because it runs an "
+            "older release; upgrade every node, or list the keys without selecting by age"
+        )
+    return key.primary_time is not None and key.primary_time < time
