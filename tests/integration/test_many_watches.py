@@ -9,9 +9,11 @@ import grpc
 import pytest
 
 from basics.eventually import eventually
+from qkms.key_ids import MAX_KEY_ID
 from qkms.pki.development import Identity
 from qkms.v1 import key_pb2, key_pb2_grpc
 from qkms_chaos.bench.measure.machine import cpu_s, memory
+from qkms_node.config.sections import LimitsSection
 
 pytestmark = [pytest.mark.unforked, pytest.mark.cluster, pytest.mark.slow]
 
@@ -20,6 +22,10 @@ WATCHES = 10_000
 PERIOD_S = 20
 """A multiple of the time between two bookmarks of a watch."""
 CHANGES_PER_S = 10
+UNREAD = 12_000
+
+WATCH_BYTES = 32 << 10
+"""The figure of limits.md."""
 
 
 @contextmanager
@@ -80,3 +86,39 @@ async def test_ten_thousand_watches_get_a_change_while_their_principal_is_served
                 await wait_for_events(1)
             assert set(events.values()) == {1}
             assert await asyncio.to_thread(kms.encrypt, "watched", b"text")
+
+
+@pytest.mark.soak(reason="test_watching_at_scale.py covers fewer watches")
+async def test_unread_watches_that_resume_from_an_old_token_stay_within_the_limits(make_world):
+    overrides = {"node": {"qkd": None, "root": {"policy": "pqc_only"}}}
+    with make_world(nodes=1, without=("kme-1",), overrides=overrides) as world:
+        world.observer.wait_root(1)
+        kms, pid = world.payments, world.cluster.member("node-1").pid
+        files = world.cluster.authority.issue(Identity("service", "payments"))
+        pems = [file.read_bytes() for file in (files.ca, files.private_key, files.certificate)]
+        async with AsyncExitStack() as stack:
+
+            async def connect():
+                # gRPC would share one connection, and grow its windows, which is as good as reading.
+                options = [("grpc.use_local_subchannel_pool", 1), ("grpc.http2.bdp_probe", 0)]
+                options.append(("grpc.http2.lookahead_bytes", 1024))
+                credentials = grpc.ssl_channel_credentials(*pems)
+                channel = grpc.aio.secure_channel(world.cluster.network.rpc("node-1"), credentials, options)
+                return key_pb2_grpc.KeyServiceStub(await stack.enter_async_context(channel)).WatchKeys
+
+            token = (await (await connect())(key_pb2.WatchKeysRequest()).read()).resume_token
+            for number in range(2_000):
+                await asyncio.to_thread(kms.create_key, f"{number}-".ljust(MAX_KEY_ID, "x"))
+            before = memory(pid).resident_bytes
+            watches = []
+            for _ in range(UNREAD // 1_000):
+                watch = await connect()
+                watches += [watch(key_pb2.WatchKeysRequest(resume_token=token)) for _ in range(1_000)]
+                await asyncio.sleep(1)
+            with measure("unread", pid):
+                await asyncio.sleep(PERIOD_S)
+            grown = memory(pid).resident_bytes - before
+            print(f"grown by {grown >> 20} MiB")
+            assert sum(each.done() for each in watches) <= 1  # The first watch has taken one place.
+            assert grown < UNREAD * WATCH_BYTES + (LimitsSection().max_buffered_mib << 20)
+            assert await asyncio.to_thread(kms.create_key, "served")
