@@ -190,6 +190,28 @@ PAST_FAULTS: dict[str, PastFault] = {
             Edit(f"{CLIENT}/transport/calls/following.py", "is_lost=is_lost or failed", "is_lost=failed"),
         ),
     ),
+    "removed-ca-stays-valid": PastFault(
+        "the files of a removed node issue an operator's certificate",
+        "4a6d8c44",
+        (
+            Edit(
+                f"{NODE}/ledger/members/rules.py",
+                "revoke_intermediate(state, member.node_id, command.request)",
+                "pass",
+            ),
+        ),
+    ),
+    "token-outlives-revocation": PastFault(
+        "the token and the grants of a revoked principal go on working",
+        "4a6d8c44",
+        (
+            Edit(
+                f"{NODE}/ledger/certificates/revocations.py",
+                "end_holdings(state, command.selector, command.request)",
+                "pass",
+            ),
+        ),
+    ),
     "watch-ends-without-token": PastFault(
         "a watch without a time limit ends when its client has no fresh token",
         "725527eb",

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from qkms.fs.pem import PemSource, PemText, as_file
+from qkms.pki.authority import Authority
 from qkms.pki.development import Identity
 from qkms_chaos.simulation.cluster.audit_writer import AuditWriter
 from qkms_chaos.simulation.cluster.configuration import (
@@ -24,7 +25,7 @@ from qkms_chaos.simulation.cluster.configuration import (
 )
 from qkms_chaos.simulation.cluster.consensus import Engine
 from qkms_chaos.simulation.cluster.host import Host
-from qkms_chaos.simulation.cluster.pki import issue, issue_new, open_pki
+from qkms_chaos.simulation.cluster.pki import create_intermediate, issue, issue_new, open_pki
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.network import QkdNetwork
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
@@ -66,6 +67,8 @@ class Cluster:
     def __init__(self, runtime: Runtime, plan: Plan, configure: Callable[[Config], Config] = lambda c: c) -> None:
         self.runtime = runtime
         self.plan = plan
+        self.authorities: list[Authority] = []
+        """The intermediate CAs that nodes have, or have had."""
         self.network = Network(
             runtime.agenda,
             runtime.make_rng("network"),
@@ -126,7 +129,10 @@ class Cluster:
         qkd = None if self.qkd is None else self.qkd.section(name)
         revoked_before_ms = self.truth.revoked_before_ms.get(node_principal(name), 0)
         issued = issue_new(Identity("node", name), revoked_before_ms)
-        config = write_config(self.plan, name, members, qkd, issued, joining)
+        authority = None
+        if self.plan.logins and name not in self.plan.topology.witnesses:
+            self.authorities.append(authority := create_intermediate(name))
+        config = write_config(self.plan, name, members, qkd, issued, authority, joining)
         config = replace(config, cluster=replace(config.cluster, await_restore=await_restore))
         self.hosts[name].config = self._configure(config)
         self.hosts[name].start()

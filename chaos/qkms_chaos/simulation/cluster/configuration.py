@@ -7,8 +7,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from qkms.fs.atomic import replace_durably
+from qkms.pki.authority import Authority
+from qkms.pki.chains import to_pem
 from qkms.pki.development import Identity, Material
-from qkms_chaos.simulation.cluster.pki import open_pki
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.plan import name_kme
 from qkms_chaos.simulation.cluster.sites import Sites
@@ -42,15 +43,20 @@ def name_settings_disk(name: str) -> str:
 
 
 def write_config(
-    plan: Plan, name: str, members: Iterable[str], qkd: QkdSection | None, issued: Material, joining: bool
+    plan: Plan,
+    name: str,
+    members: Iterable[str],
+    qkd: QkdSection | None,
+    issued: Material,
+    authority: Authority | None,
+    joining: bool,
 ) -> Config:
-    """Returns the configuration, and writes the files that it names."""
+    """Returns the configuration, and writes the files that it names. A node with a CA also accepts logins."""
     etc = Path(ROOT, name_settings_disk(name))
     me = get_member(name)
     tls = sections.TlsSection(ca=etc / "ca.pem", certificate=etc / "node.pem", private_key=etc / "node.key")
     for field in ("ca", "certificate", "private_key"):
         getattr(tls, field).write_bytes(getattr(issued, field).read_bytes())
-    signs = plan.logins and name not in plan.topology.witnesses
     crypto = f"{name}:{CRYPTO_PORT}" if plan.crypto_port and name not in plan.topology.witnesses else None
     return Config(
         node=sections.NodeSection(id=name, data_dir=Path(ROOT, name, "data")),
@@ -64,8 +70,8 @@ def write_config(
         ),
         rpc=sections.RpcSection(listen=me.rpc_address, drain_ms=500, crypto_listen=crypto),
         tls=tls,
-        enrol=sections.EnrolSection(listen=get_enrol_address(name)) if signs else None,
-        ca=_write_ca(etc) if signs else None,
+        enrol=sections.EnrolSection(listen=get_enrol_address(name)) if authority else None,
+        ca=_write_ca(etc, authority) if authority else None,
         seal=_write_seal(plan, etc),
         qkd=qkd,
         root=RootSection(policy=plan.get_policy(name), rotation_period_ms=plan.root_period_ms),
@@ -108,10 +114,11 @@ def _fit_timers(plan: Plan) -> dict[str, Any]:
     }
 
 
-def _write_ca(etc: Path) -> sections.CaSection:
+def _write_ca(etc: Path, authority: Authority) -> sections.CaSection:
     section = sections.CaSection(key_file=etc / "ca.key", passphrase_file=etc / "ca.passphrase")
     replace_durably(etc / "ca.passphrase", PASSPHRASE)
-    open_pki().authority.save_key(etc / "ca.key", PASSPHRASE)
+    replace_durably(etc / "ca-chain.pem", to_pem(authority.chain))
+    authority.save_key(etc / "ca.key", PASSPHRASE)
     return section
 
 

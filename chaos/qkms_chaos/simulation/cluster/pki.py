@@ -12,6 +12,7 @@ from functools import cache
 from pathlib import Path
 
 from qkms.pki import authority, leaf
+from qkms.pki.algorithms import generate_key
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms.pki.identifiers import generate_serial
 from qkms_chaos.simulation.cluster.runtime.patches import Patches
@@ -47,6 +48,16 @@ def issue_new(identity: Identity, revoked_before_ms: int = 0) -> Material:
     with _spare_the_seed() as patches:
         patches.patch(leaf, "generate_serial", lambda: generate_serial(issue_ms))
         return open_pki().issue(identity, not_before=BEGIN, not_after=END)
+
+
+def create_intermediate(node_id: str) -> authority.Authority:
+    """Returns a new CA for a node, which is valid whatever the node's clock shows."""
+    root = open_pki().authority
+    with _spare_the_seed() as patches:
+        patches.patch(authority, "CLOCK_SLACK", timedelta(days=1_900))
+        key = generate_key(root.algorithm)
+        certificate = root.sign_intermediate(key.public_key(), node_id, timedelta(days=40_000))
+    return authority.Authority(key, root.trusted, [certificate])
 
 
 def _spare_the_seed() -> Patches:

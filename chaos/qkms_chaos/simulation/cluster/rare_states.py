@@ -6,6 +6,7 @@ from qkms_chaos.simulation.cluster.checks.effects import (
     describe_served,
 )
 from qkms_chaos.simulation.cluster.checks.logs import RARE_EVENTS
+from qkms_chaos.simulation.cluster.checks.removed_cas import REFUSED
 from qkms_chaos.simulation.cluster.qkd.network import RARE_STATES as OF_KMES
 
 SERVED = (
@@ -55,6 +56,8 @@ RARE_STATES = (
     "a watch gives up",
     "a certificate is refused after a revocation",
     "a certificate is served beside a revocation",
+    "a revoked principal loses its token and grant",
+    REFUSED,
     "a session is established",
     "a fresh key is delivered",
     "a partner's version is used",

@@ -18,6 +18,7 @@ from qkms_chaos.simulation.cluster.checks.grades import Grades
 from qkms_chaos.simulation.cluster.checks.lead_times import LeadTimes
 from qkms_chaos.simulation.cluster.checks.logs import watch_logs
 from qkms_chaos.simulation.cluster.checks.recovery import Recovery
+from qkms_chaos.simulation.cluster.checks.removed_cas import RemovedCas
 from qkms_chaos.simulation.cluster.checks.sealing import Sealing
 from qkms_chaos.simulation.cluster.checks.secrecy import Secrecy
 from qkms_chaos.simulation.cluster.checks.shares import Shares
@@ -41,6 +42,7 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     add_lost_minority,
     add_recovery_keys,
     add_revocations,
+    add_revoked_principal,
     add_slow_disks,
     add_token_faults,
     add_witness_faults,
@@ -102,6 +104,7 @@ class Checks:
         self._secrecy = Secrecy(cluster)
         self.effects = Effects(cluster)
         self.recovery = Recovery(cluster)
+        self.removed_cas = RemovedCas(cluster)
 
     def finish(self) -> None:
         """Runs the checks that look back at the whole run."""
@@ -130,7 +133,8 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     episodes = add_encryptors(runtime.make_rng("encryptors"), plan, episodes)
     episodes = add_copy(runtime.make_rng("copies"), plan, episodes)
     episodes = add_late_change(runtime.make_rng("late changes"), episodes)
-    return plan, add_slow_disks(runtime.make_rng("slow disks"), episodes)
+    episodes = add_slow_disks(runtime.make_rng("slow disks"), episodes)
+    return plan, add_revoked_principal(runtime.make_rng("revoked principal"), episodes)
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:
@@ -193,6 +197,7 @@ async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack)
     await workload.check()
     await checks.recovery.verify()
     await encryptors.steal()
+    await checks.removed_cas.attack()
     checks.finish()
     for task in operators:
         task.cancel()

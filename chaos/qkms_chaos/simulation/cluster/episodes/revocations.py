@@ -1,9 +1,10 @@
-"""Revokes a vendor's certificates by serial number and by issuer, and checks whom the nodes refuse afterwards."""
+"""Revokes a vendor's certificates, or a whole principal, and checks who has lost access afterwards."""
 
 import asyncio
 import random
+from datetime import timedelta
 from functools import partial
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from qkms.fs.pem import PemText
 from qkms_chaos.simulation.cluster.configuration import get_member
@@ -12,12 +13,13 @@ from qkms_chaos.simulation.cluster.episodes.sites import CALL_S
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.pki import open_pki
 from qkms_chaos.simulation.cluster.vendors import VENDORS, Vendor, VendorClient, build_vendor
-from qkms_client import AsyncClient, CertificateSelector, Profile, QkmsError
-from qkms_node.ledger.members.cluster_version import RELEASE_0_3, cluster_version
+from qkms_client import AsyncClient, CertificateSelector, Profile, QkmsError, linearizable
+from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_13, cluster_version
 
 KINDS = tuple(f"revoke-vendor-{number}" for number in range(VENDORS))
 """A run plays each at most once, so that no episode revokes the certificates of another."""
 CATCH_UP_S = 8.0
+_LONG = timedelta(days=30)
 
 
 async def revoke_certificates(number: int, episode: EpisodeContext) -> None:
@@ -26,7 +28,7 @@ async def revoke_certificates(number: int, episode: EpisodeContext) -> None:
     rng = episode.rng
     vendor = build_vendor(number)
     await episode.run.workload.is_ready.wait()
-    if not await cluster.wait_until(lambda: _tells_cas_apart(cluster.leader), CATCH_UP_S):
+    if not await cluster.wait_until(lambda: _has_version(cluster.leader, RELEASE_0_3), CATCH_UP_S):
         return
     revoked: set[VendorClient] = set()
     for _ in range(rng.randint(1, 3)):
@@ -41,11 +43,42 @@ async def revoke_certificates(number: int, episode: EpisodeContext) -> None:
         await asyncio.gather(*(_check(episode, host, header.revision, vendor, revoked) for host in hosts))
 
 
-def _tells_cas_apart(leader: Host | None) -> bool:
+async def revoke_principal(episode: EpisodeContext) -> None:
+    """Gives two services a token and a grant each, and revokes one service. Only the other's may remain."""
+    cluster = episode.cluster
+    operator = cluster.operator
+    leaver, stayer = (f"spiffe://qkms.dev/service/{name}" for name in ("leaver", "stayer"))
+    await episode.run.workload.is_ready.wait()
+    if not await cluster.wait_until(lambda: _has_version(cluster.leader, RELEASE_0_13), CATCH_UP_S):
+        return
+    for principal in (leaver, stayer):
+        await cluster.retry(partial(operator.create_token, principal, ttl=_LONG))
+        grant = partial(operator.create_grant, principal, actions=["crypto.encrypt"], keys=["none"], ttl=_LONG)
+        await cluster.retry(partial(grant, request_id=uuid4(), grant_id=uuid4()))
+    await episode.wait()
+    await cluster.retry(
+        partial(operator.revoke_certificates, CertificateSelector(principal=leaver), request_id=uuid4())
+    )
+
+    async def list_holders() -> dict[str, set[str]]:
+        return {
+            "tokens": {each.principal async for each in operator.list_tokens(consistency=linearizable())},
+            "grants": {each.grantee async for each in operator.list_grants(consistency=linearizable())},
+        }
+
+    for kind, holders in (await cluster.retry(list_holders)).items():
+        if leaver in holders or stayer not in holders:
+            cluster.runtime.breach(
+                "revocation-ends-holdings", f"after {leaver} was revoked, {sorted(holders)} have {kind}"
+            )
+    cluster.runtime.reach("a revoked principal loses its token and grant")
+
+
+def _has_version(leader: Host | None, version: int) -> bool:
     if leader is None or leader.node is None:
         return False
     with leader.node.base.store.view() as state:
-        return cluster_version(state) >= RELEASE_0_3
+        return cluster_version(state) >= version
 
 
 def _draw_target(rng: random.Random, vendor: Vendor) -> tuple[CertificateSelector, set[VendorClient]]:

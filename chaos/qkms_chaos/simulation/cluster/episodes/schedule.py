@@ -98,6 +98,7 @@ KINDS["outlive-refusal"] = 0, late_changes.outlive_refusal
 KINDS["rekey"] = 0, encryptors.rekey
 KINDS["rekey-beside-hung-node"] = 0, encryptors.rekey_beside_hung_node
 KINDS["share-key"] = 0, partners.share_key
+KINDS["revoke-principal"] = 0, revocations.revoke_principal
 KINDS["forge-frames"] = 0, witnesses.forge_frames
 KINDS |= {kind: (0, partial(revocations.revoke_certificates, n)) for n, kind in enumerate(revocations.KINDS)}
 _COUNT_VERSIONS = ("contend", "stage-version")
@@ -281,6 +282,15 @@ def add_revocations(rng: random.Random, episodes: list[Episode]) -> list[Episode
         Episode(number, max(0.0, near.start + rng.uniform(-0.5, 0.5)), kind, 0.0, near.member, near.phase)
         for number, (kind, near) in enumerate(drawn, len(episodes))
     ]
+
+
+def add_revoked_principal(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
+    """Lets some runs revoke a principal with a token and a grant, close to an episode of the first phase."""
+    if rng.random() >= 0.25:
+        return episodes
+    near = rng.choice([each for each in episodes if not each.phase])
+    start = max(0.0, near.start - rng.uniform(0, 1))
+    return [*episodes, Episode(len(episodes), start, "revoke-principal", rng.uniform(0, 2), near.member)]
 
 
 def _draw_subset(rng: random.Random, kinds: Kinds) -> dict[str, float]:
