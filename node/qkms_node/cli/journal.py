@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from qkms.findings import join_with_and
 from qkms.fs import lookup
 from qkms.fs.permissions import keep_owner
 from qkms_node.cli.options import NodeCommand, config_option, find_config, load_config
@@ -13,6 +14,7 @@ from qkms_node.config.node import Config
 from qkms_node.consensus.journal.listing import list_journal
 from qkms_node.ledger.history.doubtful import Doubtful
 from qkms_node.service.cluster import failover, losses
+from qkms_node.service.cluster.removed_cas import list_unknown_cas
 from qkms_node.setup.enrol_section import add_enrol_section
 
 _LOSS_WARNING = """\
@@ -39,6 +41,10 @@ A broken network or a firewall looks the same from here. For a drill, use `qkms-
 _NO_RETURN = """\
 Keep this node at its address: the old nodes stop serving when they reach it there. Where they cannot, or run a
 release before 0.5.0, a majority of them forms a second cluster. See docs/operate/recovery.md."""
+
+_UNKNOWN_CAS = """\
+The files of {nodes} can still issue certificates, because this node does not know their CAs.
+Revoke those yourself: see docs/operate/certificates.md#a-compromised-signing-node."""
 
 _DOUBTFUL = """
 This node does not know whether these versions were committed. The lost nodes may have given their numbers to
@@ -143,11 +149,14 @@ def continue_alone(
             newer = "" if takes_over or ignores_backups else failover.explain_newer_backups(config, survivor)
             refusal = [f"\nWith --yes alone, this command will refuse, because {newer}"] if newer else []
             raise NotChanged("\n".join([warning, *doubtful, *refusal]))
+        signers = [other for other in list_unknown_cas(losses.compute_state(survivor)) if other != me]
         asyncio.run(failover.fail_over(config, survivor, takes_over=takes_over, ignores_backups=ignores_backups))
     lines = [f"{me} is now the only member of {config.cluster.id}. Start it, and then:"]
     if config.ca is None or config.ca.key_file is None:
         lines.append(f"  qkms cert intermediate {me} --ca FOLDER    # unless it signs certificates already")
     lines += [f"  qkms cluster replace {other} {other}" for other in sorted(log.members) if other != me]
+    if signers:
+        lines.append(_UNKNOWN_CAS.format(nodes=join_with_and(signers)))
     return "\n".join([*lines, _NO_RETURN, *doubtful])
 
 

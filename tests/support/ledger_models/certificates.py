@@ -116,7 +116,7 @@ class CertificatesInAnyOrder(LedgerMachine):
         self.revoke(Selector(principal=principal, issued_before_ms=cutoff), cutoff > earlier)
         self.cutoffs[principal] = max(cutoff, earlier)
         for name, (principals, create_ms) in list(self.holdings.items()) if cutoff > earlier else ():
-            if principal in principals and (ago_ms < 5_000 or create_ms <= cutoff):
+            if principal in principals and create_ms <= cutoff:
                 del self.holdings[name]
 
     @rule(principal=PRINCIPALS)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from msgspec import UNSET
 
 from ledgers.ledger_world import new, request
 from qkms_node.__main__ import main
@@ -13,7 +14,10 @@ from qkms_node.config.node import load
 from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.journal.newcomer import Newcomer
 from qkms_node.consensus.model.entries import encode_batch
+from qkms_node.ledger import commands as c
 from qkms_node.ledger.commands import RotateKey, encode_command
+from qkms_node.ledger.members.cluster_version import SUPPORTED
+from qkms_node.ledger.members.records import MemberRecord, MemberRole, SettingsRecord
 
 
 def test_a_loss_is_accepted_only_with_confirmation(tmp_path: Path) -> None:
@@ -71,3 +75,22 @@ def test_continue_alone_names_only_uncommitted_versions(tmp_path):
         )
         assert "keys/payments/versions/2: the cluster rotates its key" in output
         assert "keys/committed" not in output
+
+
+@pytest.mark.parametrize("ca_key", [UNSET, "ab" * 32])
+def test_continue_alone_names_a_lost_node_whose_ca_it_cannot_revoke(tmp_path, ca_key):
+    nodes = ["--node=a=127.0.0.1", "--node=b=127.0.0.2"]
+    assert CliRunner().invoke(main, ["init", *nodes, f"--dir={tmp_path / 'new'}"]).exit_code == 0
+    members = tuple(MemberRecord(name, f"{name}:1", f"{name}:2", name, MemberRole.VOTER) for name in "ab")
+    settings = SettingsRecord("", ("signing",), "keyfile", ca_key=ca_key)
+    commands = c.BootstrapMembers(members), c.RaiseVersion(SUPPORTED), c.ReportSettings("b", settings)
+    journal = DurableJournal(tmp_path / "new/a/data/raft/journal", "qkms", "a", 4_096)
+    journal.add(encode_batch(700, list(map(encode_command, commands))), 2, 1)
+    journal.setRaftCommitIndex(2)
+    journal.flush()
+    journal._destroy()
+
+    output = CliRunner().invoke(main, ["continue-alone", "--yes", f"--config={tmp_path}/new/a/node.toml"]).output
+
+    assert "a is now the only member" in output
+    assert ("The files of b can still issue certificates" in output) == (ca_key is UNSET)
