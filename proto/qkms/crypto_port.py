@@ -1,8 +1,7 @@
 """The methods that a node also serves at its crypto port (`rpc.crypto_listen`).
 
-A node offers the port in the trailing metadata of its responses at `rpc.listen`. Nodes before 0.11.0 serve only
-CryptoService there, and name the port only in that service's responses. So a client sends KeyService there only
-once another response has named the port. Streams and administration stay at `rpc.listen`.
+A node offers the port in the trailing metadata of its responses at `rpc.listen`. Streams and administration
+stay there.
 """
 
 from collections.abc import Mapping

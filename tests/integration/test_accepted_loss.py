@@ -34,7 +34,7 @@ def require_history(kms, earlier):
 
 @pytest.mark.parametrize("rounds", [[LOST], [LOST[:1], LOST[1:]]], ids=["together", "one after the other"])
 def test_services_continue_in_the_new_history(tmp_path, rounds):
-    old_python = released.install("a0bb15a")
+    old_python = released.install(released.LAST)
     with open_runbook_cluster(tmp_path) as cluster:
         kms = cluster.operator
         services = (cluster.attach(), cluster.attach(old_python))

@@ -155,7 +155,7 @@ def test_a_restore_to_an_earlier_time_locks_out_no_service_that_has_renewed_sinc
 
 
 def test_services_continue_after_the_loss_of_every_node(tmp_path):
-    old_python = released.install("a0bb15a")
+    old_python = released.install(released.LAST)
     backups = tmp_path / "backups"
     backups.mkdir()
     section = f'\n[backup]\ndir = "{backups}"\n'
@@ -233,33 +233,24 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path):
             vault.start({"sealed": False})
 
 
-def test_backup_of_the_last_release_is_restored_into_sites_with_qkd(tmp_path):
+def test_backup_of_the_first_release_is_restored_into_sites_with_qkd(tmp_path):
     old = released.install("a0bb15a").parent
     with closing(Shell(tmp_path, Path(sys.executable).parent)) as shell:
         shell.run(f"{old}/qkms-node init --cluster witness --node node-1=10.0.0.2 --dir old")
         shell.run(f"export QKMS_PROFILE={tmp_path}/old/operator/profile.toml")
 
-        def start_empty_old_node():
-            if "old" in shell.servers:
-                shell.servers.pop("old").kill()
-                shutil.rmtree(tmp_path / "old/node-1/data")
-            command = [str(old / "qkms-node"), "serve", "--config", str(tmp_path / "old/node-1/node.toml")]
-            shell.servers["old"] = Process("old", command, tmp_path / "old/server.log")
-            shell.servers["old"].start()
-
-        start_empty_old_node()
-        shell.run("qkms keys create payments --timeout 2m")
-        shell.run("echo -n kept | qkms encrypt payments > kept && echo a long passphrase > passphrase")
-        shell.run("qkms keys create letters\necho -n gone | qkms encrypt letters > gone")
+        command = [str(old / "qkms-node"), "serve", "--config", str(tmp_path / "old/node-1/node.toml")]
+        shell.servers["old"] = Process("old", command, tmp_path / "old/server.log")
+        shell.servers["old"].start()
+        shell.run(f"{old}/qkms keys create payments --timeout 2m")
+        shell.run(f"echo -n kept | {old}/qkms encrypt payments > kept && echo a long passphrase > passphrase")
+        shell.run(f"{old}/qkms keys create letters\necho -n gone | {old}/qkms encrypt letters > gone")
         shell.run(f"{old}/qkms backup save keys.backup --passphrase-file passphrase")
-        shell.run("qkms keys rotate letters\nqkms keys destroy letters 1 --yes\nqkms policy create ban --deny '*'")
+        for change in ("keys rotate letters", "keys destroy letters 1 --yes", "policy create ban --deny '*'"):
+            shell.run(f"{old}/qkms {change}")
         shell.run(f"{old}/qkms audit export export")
         restore = "qkms backup restore keys.backup --passphrase-file passphrase"
 
-        start_empty_old_node()
-        for option in ("--dry-run", "--audit export"):
-            assert "UPGRADE_REQUIRED" in shell.run(f"{restore} {option}", status=REFUSED)
-        assert "runs an older release" in shell.run(restore)
         shell.servers.pop("old").kill()
 
         topology = shell.run("qkms-kme example witness").replace("127.0.0.1", "10.0.0.1")

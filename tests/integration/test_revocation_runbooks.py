@@ -52,7 +52,7 @@ def wait_until_refused(clients):
 
 
 def test_stolen_and_lost_certificates(tmp_path):
-    old_python = released.install("a0bb15a")
+    old_python = released.install(released.LAST)
     with open_runbook_cluster(tmp_path) as cluster, ExitStack() as cleanup:
         shell = cluster.shell
         services = (cluster.attach(), cluster.attach(old_python))

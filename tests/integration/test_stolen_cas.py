@@ -31,7 +31,7 @@ OWNERS = (*(f"example/{node}" for node in NODES), "example/operator", "shop")
 
 @pytest.fixture(scope="module")
 def old():
-    """The folder with the programs of the last release."""
+    """The folder with the programs of 0.1.0, whose files lack chains and intermediates."""
     return released.install("a0bb15a").parent
 
 
@@ -98,7 +98,7 @@ def test_a_compromised_signing_node_among_programs_of_the_last_release(tmp_path,
         shell.run("qkms cert renew")
         assert is_under(cluster, "shop/shop.pem", first)
         assert is_under(cluster, "example/operator/operator.pem", first)
-        services = cluster.attach(), cluster.attach(old / "python")
+        services = cluster.attach(), cluster.attach(released.install(released.LAST))
         theft = note_theft(cluster)
 
         forged, laundered = forge(cluster, "forged"), forge(cluster, "laundered", SERVICE)
@@ -114,7 +114,7 @@ def test_a_compromised_signing_node_among_programs_of_the_last_release(tmp_path,
         require_refused(forged)
         require_refused(laundered)
         assert cluster.operator.status(node="node-3").signs
-        shell.run(f"qkms cert renew\n{old}/qkms --profile shop/profile.toml cert renew")
+        shell.run("qkms cert renew\nqkms --profile shop/profile.toml cert renew")
         assert not is_under(cluster, "shop/shop.pem", first)
         assert not is_under(cluster, "example/operator/operator.pem", first)
         cluster.require_watched(*services)
@@ -164,14 +164,14 @@ def test_a_node_that_continues_alone_refuses_what_the_lost_nodes_files_issue(tmp
         require_refused(replace(forged, endpoints={"node-3": forged.endpoints["node-3"]}))
 
 
-def test_a_stolen_key_of_a_root_that_the_last_release_gave_to_nodes(tmp_path, old):
+def test_a_stolen_key_of_a_root_that_the_first_release_gave_to_nodes(tmp_path, old):
     def create_with_old_release(cluster):
         shutil.rmtree(tmp_path / "example")
         cluster.shell.run(f"{old}/{INIT}")
 
     with open_runbook_cluster(tmp_path, create_with_old_release) as cluster:
         shell = cluster.shell
-        services = (cluster.attach(), cluster.attach(old / "python"))
+        services = (cluster.attach(), cluster.attach(released.install(released.LAST)))
         assert "path length 0" in shell.run("qkms cert intermediate node-3 --ca example/ca", status=2)
         theft = note_theft(cluster)
         forged = forge(cluster, "forged")
@@ -186,7 +186,7 @@ def test_a_stolen_key_of_a_root_that_the_last_release_gave_to_nodes(tmp_path, ol
         require_refused(forged)
 
         shell.wait_until("qkms cert list", r"/node/.* example CA 2 node-", 3)
-        shell.run(f"qkms cert renew\n{old}/qkms --profile shop/profile.toml cert renew")
+        shell.run("qkms cert renew\nqkms --profile shop/profile.toml cert renew")
         cluster.require_watched(*services)
         distribute(cluster, "example/ca-2/ca.pem", *OWNERS)
         shell.run("rm example/node-[12]/ca.key example/node-[12]/ca.passphrase")

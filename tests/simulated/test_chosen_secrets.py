@@ -10,8 +10,8 @@ from qkms_chaos.simulation.cluster.checks.dictionary import DICTIONARY
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade, RootPolicy, errors
 from qkms_node.ledger.commands import ImportKey, ImportVersion
-from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_5
-from qkms_node.service.cluster import versions
+from qkms_node.service.keys import version_factory
+from qkms_node.service.keys.salting import Salter
 from simulations.directed import list_followers, simulated, wait_for_root
 from simulations.outages import wait_for_rest
 
@@ -88,15 +88,20 @@ async def test_versions_move_only_to_roots_that_are_as_strong(sim):
 
 
 @pytest.fixture
-def before_the_upgrade(monkeypatch):
-    monkeypatch.setattr(versions, "SUPPORTED", RELEASE_0_4)
+def upgrade(monkeypatch):
+    """Stores imports without a salt, as release 0.4.0 did, until the returned function is called."""
+    with monkeypatch.context() as patch:
+        patch.setattr(version_factory, "choose_salt", lambda _state, _roots, material, *_: material.salt)
+        patch.setattr(Salter, "step", lambda _: asyncio.sleep(0))
+        yield patch.undo
 
 
 @simulated(sites=TWO_SITES)
-async def test_an_earlier_import_is_salted_under_its_own_root(sim, before_the_upgrade):
+async def test_an_earlier_import_is_salted_under_its_own_root(sim, upgrade):
     await bring(sim, "db")
     await change_root(sim, "pqc_only")
-    versions.SUPPORTED = RELEASE_0_5
+    assert sim.truth.latest.versions["db", 2].confirms_guesses
+    upgrade()
     assert await sim.wait_until(lambda: not any(v.confirms_guesses for v in sim.truth.latest.versions.values()))
     assert await read_imports(sim, "db") == (1, Grade.QKD_PQC)
     await change_root(sim, "require_qkd")
@@ -105,7 +110,7 @@ async def test_an_earlier_import_is_salted_under_its_own_root(sim, before_the_up
 
 @pytest.mark.parametrize("restarts", [False, True])
 @simulated(policy="pqc_only")
-async def test_a_new_disk_gets_no_unsalted_check_value(sim, before_the_upgrade, restarts):
+async def test_a_new_disk_gets_no_unsalted_check_value(sim, upgrade, restarts):
     await sim.operator.create_key("db")
     await sim.operator.import_version("db", DICTIONARY[0])
     unsalted = sim.truth.latest.versions["db", 2].check_value
@@ -114,7 +119,7 @@ async def test_a_new_disk_gets_no_unsalted_check_value(sim, before_the_upgrade, 
         return any(unsalted in data or unsalted.hex().encode() in data for data in host.disk.image().values())
 
     assert is_on_disk(sim.leader)
-    versions.SUPPORTED = RELEASE_0_5
+    upgrade()
     assert await sim.wait_until(lambda: not sim.truth.latest.versions["db", 2].confirms_guesses)
     await asyncio.sleep(2)
     for host in sim.members if restarts else ():

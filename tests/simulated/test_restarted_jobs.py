@@ -8,7 +8,6 @@ import pytest
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_client import VersionState, errors
-from qkms_node.ledger.members.cluster_version import SERVICES
 from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -142,15 +141,3 @@ async def test_validation_can_be_repeated_after_the_activation(sim):
     for compromised_or_never_validated in (2, 3):
         with pytest.raises(errors.IllegalTransition):
             await kms.validate_version("k", compromised_or_never_validated)
-
-
-def test_validation_is_refused_as_before_while_a_member_runs_the_last_release(monkeypatch):
-    monkeypatch.setattr("qkms_node.service.cluster.versions.SUPPORTED", SERVICES)
-
-    @simulated(policy="pqc_only")
-    async def validate(sim):
-        await activate(sim.operator)
-        with pytest.raises(errors.IllegalTransition):
-            await sim.operator.validate_version("k", 2)
-
-    validate()

@@ -21,7 +21,6 @@ from qkms_node.cli.journal import accept_loss
 from qkms_node.consensus.model.messages import Vote
 from qkms_node.consensus.net.frames import frame
 from qkms_node.ledger.commands import AdvanceTime
-from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.service.cluster import losses, reconciler
 from simulations.directed import simulated
 from simulations.proposals import read_status
@@ -191,7 +190,8 @@ def test_a_write_takes_at_most_one_round_trip_longer(witness, monkeypatch):
         medians_ms.append(1000 * median(times))
 
     with monkeypatch.context() as patch:
-        patch.setattr(reconciler, "RELEASE_0_4", SUPPORTED + 1)
+        list_changes = reconciler.list_changes
+        patch.setattr(reconciler, "list_changes", lambda wanted, status, _: list_changes(wanted, status))
         measure()
     measure()
     before, after = medians_ms

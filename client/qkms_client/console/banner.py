@@ -4,13 +4,11 @@ from dataclasses import replace
 
 from nicegui import ui
 
-from qkms.findings import Severity, name_link_alarm
+from qkms.findings import Severity
 from qkms_client.console.live import follow
 from qkms_client.console.monitor import Monitor
-from qkms_client.console.view import View, name_pair, to_pair
-from qkms_client.types import AlarmSeverity
-from qkms_client.verdict.findings import Finding, build_finding
-from qkms_client.verdict.judge import Level, Verdict
+from qkms_client.verdict.findings import Finding
+from qkms_client.verdict.judge import Level
 
 SHOWN = 4
 """Findings that are always visible."""
@@ -21,18 +19,6 @@ _TONES = {
     Severity.ALARM: "bad",
     Severity.CRITICAL: "bad",
 }
-_WITHOUT_FINDINGS = ("0.1.", "0.2.", "0.3.")
-
-
-def list_findings(view: View, verdict: Verdict | None) -> list[Finding]:
-    """Those of the verdict, and the link alarms of nodes that report no findings. The most severe first."""
-    findings = list(verdict.findings if verdict else ())
-    older = {node for node, status in view.responding.items() if status.version.startswith(_WITHOUT_FINDINGS)}
-    for link, alarm in view.alarms:
-        if link.node_id in older:
-            code = name_link_alarm(alarm.kind.name, alarm.severity >= AlarmSeverity.MAJOR)
-            findings.append(build_finding(code, f"on link {name_pair(to_pair(link))}, {alarm.cause}"))
-    return sorted(findings, key=lambda finding: -finding.severity)
 
 
 def add_banner(monitor: Monitor) -> None:
@@ -43,7 +29,6 @@ def add_banner(monitor: Monitor) -> None:
         verdict = monitor.verdict
         if verdict is None:
             return "off", f"Waiting for {', '.join(monitor.asked)}…", False
-        verdict = replace(verdict, findings=tuple(list_findings(monitor, verdict)))
         if verdict.level is Level.OK and (verdict.severity or 0) > Severity.HINT:
             verdict = replace(verdict, level=Level.WARNING)
         tone = "good" if verdict.level is Level.OK else _TONES[verdict.severity]
@@ -55,6 +40,9 @@ def add_banner(monitor: Monitor) -> None:
             ui.label(text).classes("text-weight-bold").props('role="status"')
             if is_stale:
                 ui.label("Pages show what the remaining nodes know, which may be out of date.")
+
+    def list_findings() -> list[Finding]:
+        return sorted(monitor.verdict.findings if monitor.verdict else (), key=lambda finding: -finding.severity)
 
     def toggle() -> None:
         expanded[0] = not expanded[0]
@@ -74,5 +62,5 @@ def add_banner(monitor: Monitor) -> None:
 
     with ui.column().classes("w-full gap-1").props('role="region" aria-label="verdict"'):
         follow(read_headline, draw_headline)
-        alarms = follow(lambda: (list_findings(monitor, monitor.verdict), expanded[0]), draw_alarms)
+        alarms = follow(lambda: (list_findings(), expanded[0]), draw_alarms)
         alarms.classes(replace="qk-findings")

@@ -53,8 +53,7 @@ def describe_recovery_copy(status: NodeStatus) -> str:
     exposure = status.exposure
     if root is None or (exposure is not None and exposure.epoch < root.epoch):
         return ""
-    # Older nodes report only `recoverable`.
-    if root.wrapped_for_recovery or any(use.recoverable for use in status.epoch_uses if use.epoch == root.epoch):
+    if root.wrapped_for_recovery:
         return f"The ledger also holds this root {RECOVERY_COPY}."
     if exposure is None or root.grade is Grade.PQC:
         return ""

@@ -44,7 +44,6 @@ from qkms.fs import lookup
 from qkms.fs.atomic import Stamp, stamp
 from qkms.fs.bounded import read_file
 from qkms.fs.pem import PemSource, PemText, is_pem, read_pem
-from qkms.fs.text import to_utf8
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile.login import Login, parse_login
 from qkms_client.profile.values import ADDRESS, is_address, is_site, parse_file, parse_path, quote
@@ -266,12 +265,14 @@ def _load_file(path: str | Path | None) -> Profile:
         ) from None
     version = stamp(chosen)  # before reading, so that no change is missed
     try:
-        text = to_utf8(read_file(chosen)).decode()
+        text = read_file(chosen).decode("utf-8-sig")
     except FileNotFoundError:
         raise ProfileInvalid(
             f"{chosen}: no such file ({source}); name your profile with --profile or ${VARIABLE}"
         ) from None
-    except (OSError, UnicodeDecodeError) as error:
+    except UnicodeDecodeError:
+        raise ProfileInvalid(f"{chosen}: is not UTF-8 text; save it as UTF-8") from None
+    except OSError as error:
         raise ProfileInvalid(f"{chosen}: cannot be read: {error}") from None
     try:
         data = tomllib.loads(text)

@@ -208,7 +208,7 @@ class BaseClient:
 
     @property
     def _can_follow(self) -> bool:
-        """Whether the cluster is known to name its members: nodes before 0.2.0 are asked only in an outage."""
+        """Whether the cluster is known to name its members, or the client needs them now."""
         directory = self._shared.directory
         login = self._shared.login
         is_logged_in = login is not None and login.identity is not None

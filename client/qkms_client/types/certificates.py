@@ -89,8 +89,8 @@ class RevocationImpact:
     `remaining`: valid certificates of the same principals, or from the revoked CA. `leftovers`: the names of
     join tokens, members, recovery keys, issuers, grants, tokens, roles and policies that those may have created or
     changed; they stay. `risks`: why it needs `force`. `warnings`: where it may cover more or less than was named.
-    `is_recognised`: false if the cluster knows nothing by that name, which is then probably a mistake; None from a
-    node of 0.2.0. `ended`: the names of the tokens and grants that end because their principal is revoked.
+    `is_recognised`: false if the cluster knows nothing by that name, which is then probably a mistake.
+    `ended`: the names of the tokens and grants that end because their principal is revoked.
     """
 
     revoked: tuple[KnownCertificate, ...]

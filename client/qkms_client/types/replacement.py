@@ -24,7 +24,7 @@ class ReplacementStep:
 
     `successor`: the new member; before it is added, the arguments of `add_member`, with an empty `site` if none is
     to be declared. `predecessor`: the old member; None if the cluster has forgotten it. `is_recorded`: the cluster
-    knows replacements, once every node runs 0.2.0. `warnings`: what the cluster loses.
+    remembers this replacement. `warnings`: what the cluster loses.
     """
 
     action: ReplacementAction

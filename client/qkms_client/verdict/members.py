@@ -15,7 +15,6 @@ MAX_LAG = timedelta(seconds=5)
 """A node confirms its state with the quorum several times a second. After this long, it does not keep up."""
 MAX_BEHIND = 1_000
 """The same in log entries, for a member that only the leader reports on."""
-MAY_NOT_VOTE = "it votes once it has caught up"
 """Part of the warning of a voter whose disk may lack entries."""
 AWAITS_RESTORE = "serves no keys until a backup is restored"
 """Part of the warning of a node with `cluster.await_restore`."""
@@ -232,7 +231,7 @@ def _assess(
     if (own := statuses.get(member.id)) is not None:
         lags = has_quorum(reference) and not has_quorum(own)
         condition = Condition.LAGGING if lags else Condition.UP
-        votes = not (lags or is_superseded(own)) and not any(MAY_NOT_VOTE in warning for warning in own.warnings)
+        votes = not (lags or is_superseded(own)) and all(each.code != "may-not-vote" for each in own.findings)
         serves = not lags and _is_fresh(own) and holds_root(own) and not own.audit_refuses
     elif member.id in others:
         condition = Condition.SEPARATE

@@ -1,7 +1,4 @@
-"""Merges what several nodes report about one subject into one finding. Pure.
-
-Nodes before 0.12.0 send only a message. It counts as one statement, and is shown as it was sent.
-"""
+"""Merges what several nodes report about one subject into one finding. Pure."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -16,10 +13,6 @@ Reports = Sequence[tuple[str, NodeFinding]]
 
 def merge(reports: Reports) -> NodeFinding:
     """Returns a finding that states each fact once."""
-    written = {each.message: each for _, each in reports if each.statement}
-    reports = [
-        (node, written.get(each.message) or replace(each, statement=each.message)) for node, each in reports
-    ]
     findings = [each for _, each in reports]
     first = next((each for each in findings if each.place), findings[0])
     if first.subject and all(each.parts for each in findings):

@@ -84,25 +84,24 @@ class Choices:
 
 
 def inherit(
-    inheritance: Inheritance | None,
+    inheritance: Inheritance,
     shared: SharedConfig,
     choices: Choices,
     is_taken: Callable[[str, int], bool] = is_bound,
 ) -> Inherited:
-    """Returns the seal, listeners and duties of the new node. `inheritance`: None from an older release.
+    """Returns the seal, listeners and duties of the new node.
 
     A replacement gets every duty of its predecessor, and needs their files to start. Any other node starts without
     the duties whose files it lacks, but never with another seal mode. Raises JoinFailed.
     """
     me = shared.me
     result = Inherited(pod=me.id if is_pod(me) else "")
-    is_successor = inheritance is not None and inheritance.origin.id == inheritance.replaces
-    if inheritance is not None:
-        result.origin = inheritance.origin.id
-        result.settings = _select(inheritance, me, choices, is_successor=is_successor)
-        _move_paths(result.settings, inheritance, me)
-        is_taken_there = (lambda _host, _port: False) if result.pod else is_taken
-        result.warnings += _move_listeners(result.settings, inheritance, shared, choices, is_taken_there)
+    is_successor = inheritance.origin.id == inheritance.replaces
+    result.origin = inheritance.origin.id
+    result.settings = _select(inheritance, me, choices, is_successor=is_successor)
+    _move_paths(result.settings, inheritance, me)
+    is_taken_there = (lambda _host, _port: False) if result.pod else is_taken
+    result.warnings += _move_listeners(result.settings, inheritance, shared, choices, is_taken_there)
     settings = result.settings
     settings.setdefault("seal", dict(KEY_FILE))
     _override(settings, choices, me)
@@ -289,16 +288,9 @@ def _exists(path: Path) -> bool:
         return True
 
 
-def _review(settings: Table, inheritance: Inheritance | None, me: Member, choices: Choices) -> Iterator[str]:
+def _review(settings: Table, inheritance: Inheritance, me: Member, choices: Choices) -> Iterator[str]:
     is_chosen = "seal.mode" in choices.overrides
     mode = settings["seal"].get("mode")
-    if inheritance is None:
-        if not (is_chosen or me.witness):
-            yield (
-                "seal.mode: is keyfile, because the enrolling node runs an older release, which does not tell its "
-                "seal, listeners and duties; compare this file with a member's"
-            )
-        return
     origin = inheritance.origin
     if inheritance.replaces and inheritance.replaces != origin.id:
         yield f"the cluster does not know the settings of {inheritance.replaces}; compare this file with its own"

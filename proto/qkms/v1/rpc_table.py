@@ -1,6 +1,5 @@
 # Generated from the comments in the .proto files by scripts/generate_stubs.py. DO NOT EDIT!
 """The facts of each RPC, by its name in audit records and metrics."""
-
 from qkms.rpc_facts import Kind, RpcFacts
 
 RPCS = {

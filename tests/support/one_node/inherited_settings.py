@@ -41,7 +41,7 @@ def render(tmp_path):
             {"cluster": cluster, "root": {"policy": "prefer_qkd"}, "audit": {"rotate_bytes": 8192}}
         )
         source = Origin(**first, **{"same_site": True, **dict(origin)})
-        inheritance = given and Inheritance(source, given, **{"replaces": "node-1", **dict(sent)})
+        inheritance = Inheritance(source, given, **{"replaces": "node-1", **dict(sent)})
         shared = parse_shared_config("h:1", table, "node-4")
         text, inherited = render_config(JoinOptions(tmp_path, **options), shared, inheritance, "qkms.dev")
         for name in ("ca.pem", "node.pem"):

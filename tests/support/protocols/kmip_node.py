@@ -81,9 +81,12 @@ class Kmip:
 
 
 @asynccontextmanager
-async def kmip_node(folder):
+async def kmip_node(folder, ledger=None):
     [port] = free_ports(1)
     section = IntegrationsSection(kmip=ListenerSection(listen=f"127.0.0.1:{port}"))
-    async with local_node(folder, RULES, integrations=section) as node, AsyncClient(node.profile()) as sdk:
+    async with (
+        local_node(folder, RULES, integrations=section, ledger=ledger) as node,
+        AsyncClient(node.profile()) as sdk,
+    ):
         await node.node.wait_root()
         yield Kmip(node, port, sdk)

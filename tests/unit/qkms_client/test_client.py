@@ -303,6 +303,11 @@ async def test_a_backup_comes_from_a_node_that_can_be_reached(cluster: ScriptedC
 
     for node in cluster.nodes.values():
         node.on_stream("ClusterService/Backup", cluster_pb2.BackupRequest, whole)
+    cluster.on_all(
+        "ClusterService/ListEndpoints",
+        cluster_pb2.ListEndpointsRequest,
+        lambda *_: cluster_pb2.ListEndpointsResponse(),
+    )
     await cluster.stop("node-1")
     pieces: list[bytes] = []
     assert await sdk("save_backup", pieces.append, passphrase=b"a long passphrase", argon2_memory_kib=8192) == 6

@@ -257,7 +257,7 @@ class WrappingKeys:
         """
         if history := self._client.history:
             return f"{self.name}/{number}-{history}"
-        if number in versions and self._cache.was_replaced(number):  # nodes of 0.1.0 know no histories
+        if number in versions and self._cache.was_replaced(number):
             return f"{self.name}/{number}-{versions[number].create_time:%Y%m%dT%H%M%S}"
         return f"{self.name}/{number}"
 

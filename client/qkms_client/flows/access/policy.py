@@ -13,8 +13,8 @@ from qkms_client.codec import decode_access as decode
 from qkms_client.codec.decode import header
 from qkms_client.codec.issuers import decode_issuer
 from qkms_client.consistency import Consistency, duration
+from qkms_client.errors import UpgradeRequired
 from qkms_client.transport.calls.call import SharedState, call
-from qkms_client.transport.failures.upgrades import SettingIgnored
 from qkms_client.transport.flow import Flow
 from qkms_client.types import access as t
 from qkms_client.types.enums import Grade
@@ -72,7 +72,7 @@ def change_tenant(
 ) -> Flow[t.Tenant]:
     """Creates or updates a tenant with these rules, where None leaves a rule out of the request.
 
-    A node of 0.12.0 drops the rules and makes the rest of the change. This flow then raises SettingIgnored.
+    A node of 0.12.0 drops the rules and makes the rest of the change. This flow then raises UpgradeRequired.
     """
     if period is not None:
         request.max_rotation_period.CopyFrom(duration(period))
@@ -80,7 +80,7 @@ def change_tenant(
         request.required_labels.CopyFrom(pb.LabelNames(names=labels))
     made = yield from change(shared, TENANTS, request, response, timeout)
     if (period and not made.max_rotation_period) or (request.required_labels.names and not made.required_labels):
-        raise SettingIgnored(
+        raise UpgradeRequired(
             f"{made.name} was stored without its rules for keys, because the node runs an older release; "
             "upgrade every node, and then set the rules by an update"
         )

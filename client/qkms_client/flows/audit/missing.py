@@ -3,13 +3,13 @@
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 
+from qkms.oldest_release import describe_too_old
 from qkms.v1 import audit_pb2 as pb
 from qkms_client.codec import decode_access as decode
-from qkms_client.flows.audit.backwards import position_of
-from qkms_client.flows.audit.queries import audit_page
+from qkms_client.errors import UpgradeRequired
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow
-from qkms_client.types.access import AuditChain, AuditGap
+from qkms_client.types.access import AuditGap
 
 
 def find_missing(
@@ -61,8 +61,6 @@ def _may_overlap(gap: AuditGap, start: datetime | None, end: datetime | None) ->
 def _fetch_gaps(shared: SharedState, node: str, timeout: float | None) -> Flow[Sequence[AuditGap]]:
     request = pb.GetAuditHeadRequest(find_missing=True)
     response = yield from call(shared, request, pb.GetAuditHeadResponse, timeout=timeout, only=node)
-    if response.HasField("missing"):
-        return decode.audit_gaps(response.missing)
-    # A node before 0.10.0 shows only where its records begin.
-    oldest, _, _ = yield from audit_page(shared, AuditChain.MUTATIONS, pb.AuditFilter(), node, "", 1, timeout)
-    return [AuditGap(1, position_of(each) - 1, True, None, each.time) for each in oldest if position_of(each) > 1]
+    if not response.HasField("missing"):  # its silence does not mean that no record is missing
+        raise UpgradeRequired(describe_too_old(node))
+    return decode.audit_gaps(response.missing)

@@ -40,16 +40,13 @@ def audit_filter(
     )
 
 
-def concerns(record: t.AuditRecord, resource: str, metadata: str) -> bool:
+def concerns(record: t.AuditRecord, resource: str) -> bool:
     """Whether a record that a node has selected belongs to the result.
 
     A bare id, such as `payments`, stands for the resources of that name in any collection, and for their parts.
-    Nodes before 0.2.0 ignore the filter `metadata`, and return none.
     """
     if record.damage:
         return True
-    if metadata and not record.metadata:
-        return False
     return not _is_id(resource) or record.resource.split("/")[1:2] == [resource]
 
 

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import PermissionDenied, QkmsError
 from qkms_client.transport.calls.call import SharedState, call, ensure_login
-from qkms_client.transport.failures.upgrades import is_unimplemented
 from qkms_client.transport.flow import Flow
 
 
@@ -77,9 +76,7 @@ def _fetch_members(
         listed = yield from call(
             shared, pb.ListEndpointsRequest(), pb.ListEndpointsResponse, timeout=timeout, only=node
         )
-    except QkmsError as error:
-        if not (is_unimplemented(error) or isinstance(error, PermissionDenied)):
-            raise
+    except PermissionDenied:
         found = yield from call(shared, pb.GetStatusRequest(), pb.GetStatusResponse, timeout=timeout, only=node)
         shared.record_status(found)
         return found.header.node_id, {member.id: member for member in found.status.members}

@@ -11,7 +11,6 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import PermissionDenied, QkmsError, Retryable
 from qkms_client.transport.calls.call import SharedState, call, fetch_endpoints
 from qkms_client.transport.failures.status import OutsideSite
-from qkms_client.transport.failures.upgrades import is_unimplemented
 from qkms_client.transport.flow import Flow
 
 
@@ -33,12 +32,8 @@ def find_local_node(shared: SharedState, timeout: float | None) -> Flow[str | No
     """Returns the local node; None if the cluster has no root with QKD, so that any node will do."""
     try:
         response = yield from call(shared, pb.ListEndpointsRequest(), pb.ListEndpointsResponse, timeout=timeout)
-    except QkmsError as error:
-        if isinstance(error, PermissionDenied):
-            return get_local_node(shared)
-        if is_unimplemented(error):
-            return None
-        raise
+    except PermissionDenied:
+        return get_local_node(shared)
     shared.router.record_members({one.node_id: one.witness for one in response.endpoints})
     shared.record_endpoints(response)
     return get_local_node(shared) if response.uses_qkd else None
@@ -65,8 +60,7 @@ def describe_route(shared: SharedState, node: str, timeout: float | None) -> Flo
     with suppress(QkmsError):
         response = yield from call(shared, pb.ListEndpointsRequest(), pb.ListEndpointsResponse, timeout=timeout)
         shared.record_endpoints(response)
-        if any(one.HasField("site") for one in response.endpoints):  # from 0.4.0 on
-            uses_qkd = response.uses_qkd and any(one.site for one in response.endpoints)
+        uses_qkd = response.uses_qkd and any(one.site for one in response.endpoints)
     is_refused = shared.is_witness(node) or (not home.may_leave and not home.contains(node))
     return Route(home.find_site(node), home.site, uses_qkd, is_refused)
 

@@ -8,8 +8,8 @@ from google.protobuf.duration_pb2 import Duration
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.codec.validation import refuse_empty
-from qkms_client.errors import QkmsError, UpgradeRequired
-from qkms_client.flows.cluster.sites import wait_for_sites
+from qkms_client.errors import QkmsError
+from qkms_client.flows.cluster.status import require_supported
 from qkms_client.flows.repeats import call_or_replay
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow
@@ -43,10 +43,8 @@ def add_member(
     replaces: str = "",
 ) -> Flow[invitation.Invitation]:
     """AddMember, with the hash of `token`."""
-    if site or witness:  # An older node would ignore both, and give the root to a witness.
-        yield from wait_for_sites(shared, timeout)
-    if replaces and not (yield from _fetch_members(shared, None, timeout)).records_replacements:
-        raise UpgradeRequired("the cluster must be upgraded: it records replacements from cluster version 8")
+    if site or witness or replaces:  # a node of 0.1.0 would ignore them, and give the root to a witness
+        yield from require_supported(shared, None, timeout)
     token_ttl = Duration()
     token_ttl.FromTimedelta(ttl)
     request = pb.AddMemberRequest(

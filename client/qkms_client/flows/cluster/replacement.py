@@ -7,17 +7,16 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.consistency import linearizable
 from qkms_client.errors import QkmsError
-from qkms_client.flows.cluster.replacement_plan import ENROLMENT, SIGNING, Membership, Request, plan_step
+from qkms_client.flows.cluster.replacement_plan import Membership, Request, plan_step
 from qkms_client.flows.cluster.sites import get_topology
-from qkms_client.flows.cluster.status import status
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow
-from qkms_client.types import Member, RootPolicy
+from qkms_client.types import RootPolicy
 from qkms_client.types.replacement import ReplacementStep
 
 
 def plan_replacement(shared: SharedState, request: Request, timeout: float | None) -> Flow[ReplacementStep]:
-    """Returns the next step of a replacement, from ListMembers and, if needed, the topology and nodes' duties."""
+    """Returns the next step of a replacement, from ListMembers and, if needed, the topology."""
     found = yield from _fetch(shared, None, timeout)
     leader = found.header.leader_id
     if leader != found.header.node_id and leader in shared.router.endpoints:
@@ -31,12 +30,9 @@ def plan_replacement(shared: SharedState, request: Request, timeout: float | Non
         topology = yield from get_topology(shared, linearizable(), timeout)
         placed = {node for site in topology.declared.sites for node in site.node_ids}
         policy = topology.root_policy
-    if not found.records_replacements and new is not None and new.joined:
-        for member in list(members.values()):
-            members[member.id] = yield from _ask_duties(shared, member)
     former = {member.id: decode.member(member) for member in found.former_members}
     nodes = shared.router.endpoints
-    return plan_step(Membership(members, former, placed, found.records_replacements, nodes, policy), request)
+    return plan_step(Membership(members, former, placed, nodes, policy), request)
 
 
 def _fetch(shared: SharedState, node: str | None, timeout: float | None) -> Flow[pb.ListMembersResponse]:
@@ -50,16 +46,3 @@ def _fetch(shared: SharedState, node: str | None, timeout: float | None) -> Flow
     )
     shared.record_members(response.members, response.header)
     return response
-
-
-def _ask_duties(shared: SharedState, member: Member) -> Flow[Member]:
-    """Returns the member with the duties that it reports itself, or unchanged if it cannot be asked.
-
-    Before cluster version 8, only the node itself knows its duties.
-    """
-    if member.connected and member.id in shared.router.endpoints:
-        with suppress(QkmsError):
-            own = yield from status(shared, member.id, None)
-            has = {SIGNING: own.signs, ENROLMENT: bool(own.enrol_address)}
-            return replace(member, duties=tuple(duty for duty in has if has[duty]))
-    return member

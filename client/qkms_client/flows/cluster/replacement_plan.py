@@ -14,7 +14,7 @@ from functools import partial
 from qkms.addresses import is_host
 from qkms.key_ids import BASIC_NAME
 from qkms.sites import count_tolerated
-from qkms_client.errors import InvalidField, MemberExists, MemberNotFound, UpgradeRequired
+from qkms_client.errors import InvalidField, MemberExists, MemberNotFound
 from qkms_client.types import Member, MemberRole, RootPolicy
 from qkms_client.types.frozen import frozen
 from qkms_client.types.replacement import ReplacementAction as Action
@@ -53,20 +53,19 @@ class Request:
 class Membership:
     """The members and the removed ones, by id. `placed`: the members whose site is declared.
 
-    `is_recorded`: the cluster records settings and replacements. `nodes`: those that the client can call.
+    `nodes`: those that the client can call.
     `root_policy`: the one in effect, if known.
     """
 
     members: Mapping[str, Member]
     former: Mapping[str, Member] = field(default_factory=dict)
     placed: Collection[str] = ()
-    is_recorded: bool = True
     nodes: Collection[str] = ()
     root_policy: RootPolicy = RootPolicy.UNSPECIFIED
 
 
 def plan_step(cluster: Membership, request: Request) -> ReplacementStep:
-    """Returns the next step. Raises MemberNotFound, MemberExists and UpgradeRequired if there can be none."""
+    """Returns the next step. Raises MemberNotFound and MemberExists if there can be none."""
     old = cluster.members.get(request.old)
     new = cluster.members.get(request.new)
     if request.old == request.new:
@@ -94,7 +93,7 @@ def _is_own_successor(cluster: Membership, request: Request, member: Member) -> 
 
 
 def _finish_unrecorded(request: Request, new: Member | None) -> ReplacementStep:
-    """Before cluster version 8, nothing remains of a removed member."""
+    """The cluster remembers only the latest removed members, and none from before 0.2.0."""
     if new is None or new.replaces not in ("", request.old) or not new.added_by:
         raise MemberNotFound(f"{request.old} is no member, and the cluster remembers none; use qkms cluster add")
     result = f"{request.old} is no member, and {new.id} is a {_name_role(new)}"
@@ -114,8 +113,7 @@ def _check_successor(cluster: Membership, request: Request, old: Member, new: Me
     """A mistyped id must not remove a voter without adding one."""
     if new.replaces not in ("", old.id) and new.role is not MemberRole.LEARNER:
         raise MemberExists(f"{new.id} has replaced {new.replaces}, so it cannot replace {old.id} too")
-    is_later = new.add_time is not None and (old.add_time is None or new.add_time > old.add_time)
-    if new.role is MemberRole.VOTER and not new.replaces and (cluster.is_recorded or not is_later):
+    if new.role is MemberRole.VOTER and not new.replaces:
         raise MemberExists(f"{new.id} is a voter already, so it cannot take the place of {old.id}")
     if new.role and new.witness != old.witness:
         raise MemberExists(f"{new.id} is a member, and only one of {old.id} and {new.id} is a witness")
@@ -151,7 +149,7 @@ def _describe_successor(cluster: Membership, request: Request, old: Member) -> M
 
 def _begin(cluster: Membership, request: Request, old: Member | None, predecessor: Member) -> ReplacementStep:
     new = _describe_successor(cluster, request, predecessor)
-    step = partial(ReplacementStep, successor=new, predecessor=predecessor, is_recorded=cluster.is_recorded)
+    step = partial(ReplacementStep, successor=new, predecessor=predecessor)
     if old is not None and old.id != new.id and not (request.host or request.raft_address or request.rpc_address):
         raise InvalidField(f"{new.id} needs a host (--host), or its addresses (--raft-address, --rpc-address)")
     _check_free(cluster, new, predecessor)
@@ -163,14 +161,7 @@ def _begin(cluster: Membership, request: Request, old: Member | None, predecesso
             f"{old.id} is running with the {shared} {getattr(old, shared)}; give its successor another one, or "
             f"stop {old.id} first"
         )
-    if old is not None and not cluster.is_recorded and (shared or _must_make_room(cluster, old)):
-        raise UpgradeRequired(
-            f"{old.id} must go before its successor comes, and this cluster would not remember it (that needs "
-            "cluster version 8): use qkms cluster remove, add and promote"
-        )
     warnings = list(_list_losses(cluster, old, predecessor, _expect(new, predecessor)))
-    if not cluster.is_recorded:
-        warnings.append(f"before cluster version 8, {new.id} inherits from the enrolling node, not {request.old}")
     uses_kme = KME in predecessor.duties or predecessor.sae_id != predecessor.id
     if uses_kme and new.sae_id != predecessor.sae_id and not request.sae_id:
         warnings.append(
@@ -206,10 +197,10 @@ def _check_free(cluster: Membership, new: Member, old: Member) -> None:
 
 
 def _continue(cluster: Membership, old: Member | None, predecessor: Member, new: Member) -> ReplacementStep:
-    step = partial(ReplacementStep, successor=new, predecessor=predecessor, is_recorded=cluster.is_recorded)
+    step = partial(ReplacementStep, successor=new, predecessor=predecessor)
     if not new.role:
         return step(Action.WAIT, _add_trouble(f"the earlier {new.id} to be removed", new))
-    if cluster.is_recorded and new.replaces != predecessor.id:
+    if new.replaces != predecessor.id:
         return step(Action.ADD, f"make the learner {new.id} the successor", successor=replace(new, site=""))
     if obstacle := _find_obstacle(cluster, new):
         return step(Action.WAIT, _add_trouble(obstacle, new))
@@ -240,7 +231,7 @@ def _continue(cluster: Membership, old: Member | None, predecessor: Member, new:
 
 def _find_obstacle(cluster: Membership, new: Member) -> str:
     """What keeps the successor from doing a member's work."""
-    if not new.joined or (cluster.is_recorded and not new.seal_mode):
+    if not new.joined or not new.seal_mode:
         return f"{new.id} to join and start"
     if not (new.connected and new.acting_role):
         again = f"; if it is lost again, run qkms cluster remove {new.id} && this command, in one line"

@@ -1,18 +1,11 @@
 """The topology: sites, the QKD links between them and the root policy."""
 
-from contextlib import suppress
-
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.consistency import Consistency, linearizable
-from qkms_client.errors import PermissionDenied, UpgradeRequired
-from qkms_client.flows.cluster.status import status
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow
-from qkms_client.types import DeclaredTopology, NodeStatus, Topology
-
-SITES_VERSION = 7
-"""The first cluster version with sites."""
+from qkms_client.types import DeclaredTopology, Topology
 
 
 def get_topology(shared: SharedState, consistency: Consistency | None, timeout: float | None) -> Flow[Topology]:
@@ -53,31 +46,6 @@ def set_topology(
     )
     response = yield from call(shared, request, pb.SetTopologyResponse, timeout=timeout)
     return decode.topology(response.topology, decode.header(response.header), response.replayed)
-
-
-def wait_for_sites(shared: SharedState, timeout: float | None) -> Flow[NodeStatus]:
-    """Returns a node's status once every member knows sites. Raises UpgradeRequired if one is too old.
-
-    A low cluster version may only mean that the cluster is new, or that the node has yet to catch up. A
-    linearizable read of the topology waits for both.
-    """
-    found = yield from status(shared, None, timeout)
-    if found.cluster_version < SITES_VERSION:
-        with suppress(UpgradeRequired, PermissionDenied):
-            header = (yield from get_topology(shared, linearizable(), timeout)).header
-            node = header.node_id if header and header.node_id in shared.router.endpoints else None
-            found = yield from status(shared, node, timeout)
-    require_sites(found)
-    return found
-
-
-def require_sites(status: NodeStatus) -> None:
-    """Raises UpgradeRequired unless every member knows sites."""
-    if status.cluster_version < SITES_VERSION:
-        raise UpgradeRequired(
-            f"the cluster must be upgraded: sites, witnesses and a common root policy need cluster version "
-            f"{SITES_VERSION}, and {status.node_id} reports {status.cluster_version or 'none'}"
-        )
 
 
 def _encode(declared: DeclaredTopology) -> pb.DeclaredTopology:

@@ -3,10 +3,11 @@
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 
+from qkms.oldest_release import describe_too_old, is_old_release
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import qkd_pb2
 from qkms_client.codec import decode
-from qkms_client.errors import OutcomeUnknown, QkmsError
+from qkms_client.errors import OutcomeUnknown, PermissionDenied, QkmsError, UpgradeRequired
 from qkms_client.flows.repeats import call_or_replay
 from qkms_client.transport.calls.call import SharedState, call, ensure_login, learn_members
 from qkms_client.transport.failures.status import NotSent
@@ -110,3 +111,14 @@ def rotate_root(
         error.message += f" and expected_epoch {request.expected_epoch}"
         raise
     return RootRotation(request.expected_epoch, response.replayed, request_id, decode.header(response.header))
+
+
+def require_supported(shared: SharedState, node: str | None, timeout: float | None) -> Flow[None]:
+    """Raises UpgradeRequired before a change that a node before 0.12.0 may carry out in a harmful way.
+
+    A caller that may not read the status is not held up, because the change does not need that permission.
+    """
+    with suppress(PermissionDenied):
+        found = yield from status(shared, node, timeout)
+        if is_old_release(found.version):
+            raise UpgradeRequired(f"nothing has changed, because {describe_too_old(found.node_id)}")

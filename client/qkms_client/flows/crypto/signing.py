@@ -1,18 +1,15 @@
 """Signatures, MACs, public keys, JWK Sets and key encapsulation."""
 
 from collections.abc import Iterable
-from contextlib import suppress
 
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import errors as e
 from qkms_client.codec import decode
 from qkms_client.consistency import Consistency
-from qkms_client.errors import VersionConflict
 from qkms_client.flows.crypto import batch
-from qkms_client.flows.keys.lifecycle import list_versions
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow, Pause
-from qkms_client.types import Grade, Key, Mac, PublicKey, Signature, Verification, VersionState
+from qkms_client.types import Grade, Key, Mac, PublicKey, Signature, Verification
 from qkms_client.types.arguments import Octets
 from qkms_client.types.frozen import frozen
 from qkms_client.types.names import key_name, needed_version
@@ -81,8 +78,6 @@ def sign(
     )
     _set_input(request, message, options)
     response = yield from call(shared, request, pb.SignResponse, consistency=consistency, timeout=timeout)
-    _require_version(request, response)
-    _require_parameters(request, response)
     return decode.signature(response)
 
 
@@ -108,7 +103,6 @@ def verify(
     )
     _set_input(request, message, options)
     response = yield from call(shared, request, pb.VerifyResponse, consistency=consistency, timeout=timeout)
-    _require_parameters(request, response)
     return decode.verification(response)
 
 
@@ -120,22 +114,18 @@ def mac(
     consistency: Consistency | None,
     timeout: float | None,
 ) -> Flow[Mac]:
-    """Mac. Raises VersionConflict as `sign` does."""
+    """Mac."""
     request = pb.MacRequest(name=key_name(key), version=version or 0, data=bytes(data))
     response = yield from call(shared, request, pb.MacResponse, consistency=consistency, timeout=timeout)
-    _require_version(request, response)
     return decode.mac(response)
 
 
 def mac_all_versions(
     shared: SharedState, key: str | Key, data: Octets, consistency: Consistency | None, timeout: float | None
 ) -> Flow[list[Mac]]:
-    """Mac with `all_versions`. Raises UpgradeRequired if the node ignored that."""
+    """Mac with `all_versions`."""
     request = pb.MacRequest(name=key_name(key), data=bytes(data), all_versions=True)
     response = yield from call(shared, request, pb.MacResponse, consistency=consistency, timeout=timeout)
-    if not response.macs:
-        node = response.header.node_id or "the node"
-        raise e.UpgradeRequired(f"{node} runs a release that computes MACs only with the primary version")
     head = decode.header(response.header)
     return [Mac(one.mac, one.version, Grade(one.grade), head) for one in response.macs]
 
@@ -175,27 +165,6 @@ def get_public_key(
     return decode.public_key(response, request.name)
 
 
-def _require_version(request: pb.SignRequest | pb.MacRequest, response: pb.SignResponse | pb.MacResponse) -> None:
-    """Raises VersionConflict if another version was used: nodes of 0.1.0-preview always use the primary one."""
-    if request.version and response.version != request.version:
-        raise VersionConflict(
-            f"{response.header.node_id or 'the node'} used version {response.version} of {request.name}, "
-            f"the primary one, instead of {request.version}; the result was discarded",
-            metadata={"expected": str(request.version), "actual": str(response.version)},
-        )
-
-
-def _require_parameters(
-    request: pb.SignRequest | pb.VerifyRequest, response: pb.SignResponse | pb.VerifyResponse
-) -> None:
-    """Raises UpgradeRequired if the node has used the algorithm's own hash and padding instead."""
-    if response.parameters != request.parameters:
-        raise e.UpgradeRequired(
-            f"{response.header.node_id or 'the node'} runs a release that ignores hash_algorithm, padding and "
-            "salt_length; its result was discarded"
-        )
-
-
 def _set_input(request: pb.SignRequest | pb.VerifyRequest, message: Octets, options: SignatureOptions) -> None:
     if options.digested:
         request.digest = bytes(message)
@@ -233,7 +202,6 @@ def decapsulate(
     )
 
 
-VERIFYING = (VersionState.ACTIVE, VersionState.DEACTIVATED)
 _NOT_USED = (
     *(e.KeyDisabled, e.NoPrimaryVersion, e.VersionStaged, e.VersionDisabled),
     *(e.VersionCompromised, e.VersionDestroyed, e.VersionTooOld),
@@ -268,19 +236,7 @@ def get_jwks(
 def _list_published(
     shared: SharedState, key: str | Key, consistency: Consistency | None, timeout: float
 ) -> Flow[pb.PublishedVersions]:
-    """Returns the published versions of a key.
-
-    An older node ignores `list_published`, and returns its primary version or an error about it. The versions then
-    come from ListVersions.
-    """
-    start = (yield Pause(0)).time
+    """Returns the published versions of a key."""
     request = pb.GetPublicKeyRequest(name=key_name(key), list_published=True)
-    with suppress(*_NOT_USED):
-        response = yield from call(
-            shared, request, pb.GetPublicKeyResponse, consistency=consistency, timeout=timeout
-        )
-        if response.HasField("published"):
-            return response.published
-    left = timeout - ((yield Pause(0)).time - start)
-    versions = yield from list_versions(shared, key, consistency, left, VERIFYING)
-    return pb.PublishedVersions(versions=[one.version for one in versions])
+    response = yield from call(shared, request, pb.GetPublicKeyResponse, consistency=consistency, timeout=timeout)
+    return response.published

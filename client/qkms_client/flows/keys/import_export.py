@@ -4,7 +4,6 @@ from qkms.crypto.wrapping import Method, WrappingPrivateKey, wrap
 from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.consistency import Consistency
-from qkms_client.errors import UpgradeRequired
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow
 from qkms_client.types import Grade, ImportParameters, Key, KeyVersion
@@ -67,10 +66,6 @@ def export_wrapped(
         import_name=import_name,
     )
     response = yield from call(shared, request, pb.ExportVersionResponse, consistency=consistency, timeout=timeout)
-    if response.import_name != import_name and method is Method.MLKEM768_AES_KWP:  # RSA binds no purpose
-        raise UpgradeRequired(
-            f"node {response.header.node_id} is too old to wrap for an import with ML-KEM; upgrade it to 0.5.0"
-        )
     return response
 
 

@@ -46,7 +46,7 @@ def stage_partner_version(
 def validate_with_ticket(
     shared: SharedState, request: pb.ValidateVersionRequest, ticket: str, timeout: float | None
 ) -> Flow[KeyVersion]:
-    """Compares the tickets here, because older nodes would ignore a new field. A ticket never changes."""
+    """Compares the tickets here. A ticket never changes."""
     theirs = ticket.strip().lower()
     if not theirs.startswith("qkt1:"):
         raise InvalidField("ticket: is not a whole ticket; give the one that the partner shows for its version")

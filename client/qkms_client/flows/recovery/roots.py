@@ -41,6 +41,7 @@ from qkms_client.errors import (
     Sealed,
 )
 from qkms_client.flows.cluster.local_node import explain_no_failover, find_local_node, get_local_node
+from qkms_client.flows.cluster.status import require_supported
 from qkms_client.formats.backup_file import join_share_texts
 from qkms_client.transport.calls import approval_wait
 from qkms_client.transport.calls.call import SharedState, call, ensure_login, locate, race
@@ -48,25 +49,16 @@ from qkms_client.transport.calls.node_checks import open_stream
 from qkms_client.transport.failures.outdated import is_cut_off
 from qkms_client.transport.failures.retry import Verdict, verdict
 from qkms_client.transport.failures.status import CertificateUnusable, NotSent
-from qkms_client.transport.failures.upgrades import is_unimplemented
 from qkms_client.transport.flow import Callback, Event, Flow, OpenStream, Pause, Receive, Send
 from qkms_client.transport.methods import method_of
 from qkms_client.types import SealStatus
 from qkms_client.types.arguments import Octets
-from qkms_client.types.roots import MAY_BE_REMOVED, RecoveryInfo, RecoveryShares
+from qkms_client.types.roots import RecoveryInfo, RecoveryShares
 
 log = logging.getLogger(__name__)
 
 _NO_RECOVERY_KEY = "the cluster has no recovery key: make one (qkms recovery init), or give a passphrase"
-_OLDER_NODE = (
-    "the ledger holds every root encrypted to this set under ML-KEM-768 and X25519 alone, because the node runs a "
-    "release before 0.4.0; with QKD, replace the set after the upgrade"
-)
 _UNCHANGED = "the recovery key is unchanged"
-_MAY_REMOVE = (
-    "this node runs a release before 0.8.0, which removes the old shares first; if you stop now, no backup is "
-    "made until you replace them again"
-)
 ROOT_WAIT_S = 60.0
 """How long a new recovery key waits for a root, unless the caller gives a time limit."""
 POLL_S = 0.2
@@ -118,7 +110,6 @@ class NewRecovery:
     timeout: float | None
     keep: Callable[[RecoveryShares], object] | None = None
     _has_begun: bool = field(default=False, init=False)
-    _may_have_removed: bool = field(default=False, init=False)
     _deadline: float = field(default=0.0, init=False)
     _approving: str | None = field(default=None, init=False)
     """The node that has asked for an approval, which covers the later calls only there."""
@@ -126,15 +117,12 @@ class NewRecovery:
     def create(self, request_id: str) -> Flow[RecoveryShares]:
         """Creates the recovery key, and returns its shares.
 
-        Raises ValueError for impossible numbers of shares, before it changes anything. An error has
-        MAY_BE_REMOVED in its metadata if a node before 0.8.0 may have removed the current set.
+        Raises ValueError for impossible numbers of shares, before it changes anything.
         """
         try:
             return (yield from self._create(request_id))
         except QkmsError as error:
-            if self._may_have_removed:
-                error.metadata[MAY_BE_REMOVED] = "true"
-            elif error.metadata.get("witness") == "true":
+            if error.metadata.get("witness") == "true":
                 refusal = InvalidField(f"node: {error.endpoint} is a witness and holds no keys; {_UNCHANGED}")
                 refusal.advice = "name a node in your site that holds keys with --node"
                 raise refusal from error
@@ -151,6 +139,8 @@ class NewRecovery:
         self.node = self.node or local
         self._start_clock((yield Pause(0)).time)
         with explain_no_failover(local):
+            # A node before 0.8.0 removes the current shares before the new ones work.
+            yield from require_supported(self.shared, self.node, self._call_timeout)
             while True:
                 ready = yield from self._prepare(key)
                 texts = tuple(share_text(share) for share in made)
@@ -193,25 +183,12 @@ class NewRecovery:
         request = pb.PrepareRecoveryRequest(expected_set_id=self.replace, recovery=self._describe(key))
         shown = ""
         while True:
-            try:
-                response = yield from self._watch(
-                    call(
-                        self.shared,
-                        request,
-                        pb.PrepareRecoveryResponse,
-                        timeout=self._call_timeout,
-                        only=self.node or self._approving,
-                    )
-                )
-            except QkmsError as error:
-                if is_unimplemented(error):
-                    return pb.PrepareRecoveryResponse(warning=_OLDER_NODE)
-                raise
+            only = self.node or self._approving
+            response = yield from self._watch(
+                call(self.shared, request, pb.PrepareRecoveryResponse, timeout=self._call_timeout, only=only)
+            )
             self._has_begun = bool(self.replace)
             reason = response.waiting
-            if reason and self.replace and not response.keeps_current_key:
-                self._may_have_removed = True
-                reason = f"{reason} ({_MAY_REMOVE})"
             if not reason or (yield Pause(0)).time >= self._deadline:
                 return response
             if self.progress is not None and reason != shown:
@@ -362,11 +339,6 @@ class BackupStream:
             yield from self._open(pb.BackupRequest(current_recovery_key=True))
         except RecoveryConflict:
             raise RecoveryFailed(_NO_RECOVERY_KEY) from None
-        except InvalidField:  # a node before 0.2.0 needs the id of the set
-            known = yield from _fetch_recovery(self.shared, self.node, timeout)
-            if not known.recovery.set_id:
-                raise RecoveryFailed(_NO_RECOVERY_KEY) from None
-            yield from self._open(pb.BackupRequest(recovery_set_id=known.recovery.set_id))
 
     def _open(self, request: pb.BackupRequest) -> Flow[None]:
         """Opens the stream at the first node that sends data. Raises a refusal, or the error of the last node."""

@@ -10,9 +10,6 @@ from qkms.crypto import session as schedule
 from qkms.crypto.session import TAG_BYTES, Party
 from qkms.v1 import session_pb2 as pb
 from qkms_client.errors import (
-    InvalidField,
-    OutcomeUnknown,
-    Retryable,
     SessionNotAuthenticated,
     SessionNotEstablished,
     SessionRejected,
@@ -20,7 +17,6 @@ from qkms_client.errors import (
 from qkms_client.flows.sessions.authentication import Authenticator, runs_older_release
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow, Pause
-from qkms_client.transport.methods import method_of
 from qkms_client.types import SessionState
 from qkms_client.types.pending import Agreed, PendingSession
 
@@ -82,7 +78,7 @@ def send_tag(
     if agreed.peer_signs:
         try:
             pending.proof = pending.proof or authenticator.prove(schedule.proven(agreed.party, agreed.th, tag))
-            return (yield from _record_proof(shared, clock, pending, tag + pending.proof))
+            tag += pending.proof
         except SessionNotAuthenticated:
             if authenticator.required:
                 raise
@@ -116,37 +112,13 @@ def receive_tag(
         return problem
     if not proof:
         return authenticator.unproven(
-            f"{agreed.peer} sent no signature: the nodes that it reaches run an older release; upgrade one of them"
+            f"{agreed.peer} sent no signature: it cannot use its key, or there is a man in the middle"
         )
     try:
         authenticator.check(agreed.peer, schedule.proven(peer, agreed.th, tag), proof)
     except SessionNotAuthenticated as error:
         return authenticator.unproven(error.message)
     return ""
-
-
-def _record_proof(shared: SharedState, clock: Clock, pending: PendingSession, tag: bytes) -> Flow[pb.Session]:
-    """Records a tag with a proof at a node that supports proofs; nodes of older releases accept only the tag."""
-    request = _build_request(pending, tag)
-    try:
-        return (yield from call(shared, request, pb.ConfirmSessionResponse, timeout=clock.left)).session
-    except InvalidField as refused:
-        method = method_of(request, pb.ConfirmSessionResponse)
-        nodes = shared.list_candidates(method, (yield Pause(0)).time)
-        others = [node for node in nodes if node != refused.endpoint]
-    for node in others:
-        yield from _update_clock(clock)
-        limit = min(clock.left, shared.attempt_timeout)
-        try:
-            return (yield from call(shared, request, pb.ConfirmSessionResponse, timeout=limit, only=node)).session
-        except OutcomeUnknown:
-            raise
-        except (InvalidField, Retryable):
-            continue
-    raise SessionNotAuthenticated(
-        f"session {pending.session_id}: no node of the profile takes this end's signature: "
-        f"{', '.join(shared.router.endpoints)} run an older release, or do not respond; upgrade one of them"
-    )
 
 
 def _build_request(pending: PendingSession, tag: bytes) -> pb.ConfirmSessionRequest:

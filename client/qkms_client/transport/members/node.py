@@ -13,7 +13,6 @@ id of another member. Any response shows that a node is alive, even a refusal or
 A demoted node ranks behind the others until a single call has tried it again (`routing`).
 """
 
-from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -125,8 +124,8 @@ class Node:
 
     main: Port = field(default_factory=Port)
     crypto: Port = field(default_factory=Port)
-    offers: Counter[str] = field(default_factory=Counter)
-    """For each service, the number of responses that have offered the crypto port."""
+    offers: int = 0
+    """The number of responses that have offered the crypto port."""
     ask_at: float = NEVER
     """When a call may next ask for that port."""
     reconnected_at: float = NEVER

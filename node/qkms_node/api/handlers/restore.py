@@ -41,14 +41,15 @@ class RestoreHandlers(Handlers):
     @write("backup.restore")
     async def RestoreBackup(self, caller: Caller, request: pb.RestoreBackupRequest) -> pb.RestoreBackupResponse:
         restore_id = fields.restore_id(request.restore_id)
-        if request.prepared and (request.data or request.offset or request.last or request.sealed_file_key):
+        if not request.prepared:
+            raise InvalidField("prepared", "must be true; send the backup with PrepareRestore first")
+        if request.data or request.offset or request.last or request.sealed_file_key:
             raise InvalidField("prepared", "allows no other field than restore_id")
         # Only the last part changes keys, so the restore_id identifies the request.
         identity = make_request(restore_id, caller.principal, "RestoreBackup", restore_id.encode())
-        restored = await self._restore.process_part(identity, request)
+        restored = await self._restore.step(identity)
         return pb.RestoreBackupResponse(
             header=self._headers.make(),
-            next_offset=restored.next_offset,
             parts_left=restored.parts_left,
             key_count=restored.key_count,
             epochs=restored.epochs,

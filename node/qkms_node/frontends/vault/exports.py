@@ -94,7 +94,7 @@ LATER = "[/{version}]"
 ROUTES = (
     Route(
         READ,
-        f"transit/export/(?P<kind>[^/]+)/{NAME}{LATER}".replace("<kind>", "<type>"),
+        f"transit/export/{{type}}/{NAME}{LATER}",
         export,
         "format",
         notes={"format": "as in OpenBao. Without it, keys that lack Vault's defaults are exported as PKCS #8"},

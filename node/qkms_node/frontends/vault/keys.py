@@ -132,7 +132,7 @@ async def configure(call: VaultRequest) -> Envelope:
 
 ROUTES = (
     Route(
-        LIST, "transit/keys/?", list_names, "after limit", notes=dict.fromkeys(("after", "limit"), "as in OpenBao")
+        LIST, "transit/keys", list_names, "after limit", notes=dict.fromkeys(("after", "limit"), "as in OpenBao")
     ),
     Route(
         WRITE,

@@ -23,7 +23,6 @@ MOUNT = "MOUNT/"
 """Begins the paths that every mount has."""
 NAME = "{name}"
 
-_GROUP = re.compile(r"\(\?P<(\w+)>\[\^/\]\+\)")
 _PARAMETER = re.compile(r"\{(\w+)(\+?)\}")
 
 
@@ -70,8 +69,7 @@ class Route:
 
     Args:
         path: In it, `{name}` is a parameter, `{name+}` is one that may have slashes, and `[...]` is optional. A
-            path below `transit/` exists in every mount. The paths from release 0.1.0 are still written as regular
-            expressions.
+            path below `transit/` exists in every mount.
         honoured: The fields of the body and the query, separated by spaces. Parameters of the path need not be
             listed.
     """
@@ -85,7 +83,7 @@ class Route:
         refused: Mapping[str, str] | None = None,
         notes: Mapping[str, str] | None = None,
     ) -> None:
-        path = _GROUP.sub(r"{\1}", re.sub(r"^transit/", MOUNT, path)).removesuffix("/?")
+        path = re.sub(r"^transit/", MOUNT, path)
         self.methods = methods
         self.path = path
         self.serve = serve

@@ -45,8 +45,6 @@ class Upload:
         self.offset = 0
         self.digest = hashlib.sha256()
         self.is_complete = False
-        self.is_checked = False
-        """Whether every record that another refers to is known to be there."""
         self.roots: dict[RootId, RootSecret] | None = None
         """The backup's roots, once they have arrived."""
         self.epochs: set[int] = set()

@@ -19,6 +19,9 @@ WARNING = "qkms: warning: sending the recovery secret to node-1 in site west und
 def received(cluster):
     """The nodes that were asked to change the recovery key, or for the roots that shares open."""
     seen = []
+    cluster.on_all(
+        "ClusterService/GetStatus", pb.GetStatusRequest, lambda *_: pb.GetStatusResponse(header=header())
+    )
     for name, node in cluster.nodes.items():
         for method in ("PrepareRecovery", "SetRecovery", "GetRecovery"):
 

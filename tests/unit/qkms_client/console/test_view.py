@@ -5,7 +5,6 @@ from datetime import UTC, datetime, timedelta
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import qkd_pb2
 from qkms_client.codec import decode
-from qkms_client.console.banner import list_findings
 from qkms_client.console.cluster import describe_past
 from qkms_client.console.view import View
 
@@ -19,15 +18,6 @@ def link(node, peer, *alarms):
 
 def status(node, **fields):
     return decode.node_status(pb.NodeStatus(node_id=node, members=[{"id": "a"}, {"id": "b"}], **fields), None)
-
-
-def test_link_alarms_of_older_nodes_are_listed_once_and_the_worst_first():
-    view = View(reports={"a": [link("a", "b", (3, 3), (4, 1))], "b": [link("b", "a", (3, 6), (5, 4))]})
-    view.nodes = {node: status(node, version="0.3.0") for node in "ab"}
-    shown = [(each.name, each.message.partition(".")[0]) for each in list_findings(view, None)]
-    assert shown == [("qber-high", "on link a - b, b 3"), ("store-low", "on link a - b, b 5")]
-    view.nodes = {node: status(node, version="0.4.0") for node in "ab"}
-    assert list_findings(view, None) == []
 
 
 def test_the_newest_backup_of_any_node_and_the_history_are_described():

@@ -224,7 +224,7 @@ def test_a_timeout_ends_only_a_silent_channel_and_never_its_successor(monkeypatc
     files = issue(OPERATOR)
     client = AsyncClient(Profile({"node-1": "127.0.0.1:1"}, files.ca, files.certificate, files.private_key))
     node = client._shared.nodes["node-1"]
-    node.offers["qkms.v1.CryptoService"] = MIN_RESPONSES
+    node.offers = MIN_RESPONSES
 
     def is_ended(event, begun, successor=None):
         monkeypatch.setattr(sender, "time", SimpleNamespace(monotonic=lambda: begun))

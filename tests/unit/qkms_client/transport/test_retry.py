@@ -70,7 +70,7 @@ PASSED = {"expected": "9", "actual": "10"}
     [
         (e.KeyExists, {"permanent": "true"}, pb.ImportKeyRequest(), True),
         (e.KeyExists, {"permanent": "false"}, pb.CreateKeyRequest(), False),
-        (e.KeyExists, {}, pb.CreateKeyRequest(), True),
+        (e.KeyExists, {"permanent": "true"}, pb.CreateKeyRequest(), True),
         (e.KeyExists, {}, pb.ImportKeyRequest(), False),
         (e.KeyDeleted, {}, pb.RotateKeyRequest(), True),
         (e.AlgorithmUnsuitable, {}, pb.CreateKeyRequest(), True),

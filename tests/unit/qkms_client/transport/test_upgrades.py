@@ -15,7 +15,6 @@ from qkms_client.transport.failures.upgrades import unless_too_old
             e.UpgradeRequired,
         ),
         ("node-3 must be connected", {"required_version": "9", "older_members": ""}, e.NotCommitted),
-        ("node-3 must run a newer release", {"required_version": "9"}, e.UpgradeRequired),
         ("the cluster has 8: try again", {"required_version": "9"}, e.NotCommitted),
         ("the leader changed", {}, e.NotCommitted),
     ],

@@ -4,8 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from qkms.findings import CATALOGUE, name_link, report_link
-from qkms_client import NodeFinding
+from qkms.findings import CATALOGUE, Report, name_link, report_link
 from qkms_client.verdict.judge import Level, judge
 from sdk_rigs.statuses import NOW, DescribedNode, change, respond
 from sdk_rigs.verdicts import CALLER, at, describe_link, everywhere, send, three
@@ -66,7 +65,7 @@ def test_a_broken_network_is_not_blamed_on_a_link_that_works():
 def test_an_overload_is_one_finding_and_the_headline_does_not_claim_that_calls_work():
     responses = three()
     for count, node in enumerate(responses, 100):
-        responses = at(node, responses, findings=(NodeFinding("calls-expire", 2, f"{count} calls have expired"),))
+        responses = at(node, responses, findings=send(Report("calls-expire", f"{count} calls have expired")))
     verdict = judge(everywhere(responses, recovery_set_id=""), NOW, CALLER, is_grouped=True)
     assert [each.name for each in verdict.findings] == ["calls-expire", "no-recovery-key"]
     assert "At n3, 102 calls have expired." in verdict.findings[0].message

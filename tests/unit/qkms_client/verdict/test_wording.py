@@ -1,13 +1,10 @@
 """Nodes send sentences, which are shown as they are. Their messages keep the forms that released clients parse."""
 
-from dataclasses import replace
-
 import pytest
 
 from qkms.access_patterns import check_key
 from qkms.findings import CATALOGUE, Report, report_link
 from qkms.sentences import Text, add_cause, add_setting
-from qkms_client import NodeFinding
 from qkms_client.verdict.judge import judge
 from qkms_node.access.expiry_reports import MAX_PRINCIPALS, Ending, report_endings
 from sdk_rigs.statuses import NOW
@@ -23,11 +20,6 @@ def show(*findings):
         responses = at(node, responses, findings=own)
     shown = judge(responses, NOW, CALLER).findings
     return [each.message.replace(CATALOGUE[each.name].consequence, "So") for each in shown]
-
-
-def strip(findings):
-    """Returns the findings as a node of 0.11.0 sends them."""
-    return tuple(NodeFinding(each.code, each.severity, each.message, each.subject) for each in findings)
 
 
 def report_ends(*principals, now_s=0):
@@ -71,15 +63,13 @@ def report_ends(*principals, now_s=0):
 def test_a_finding_is_shown_as_its_node_has_written_it(report, message, shown):
     assert report == message
     assert show(send(report)) == [f"n1: {shown}"]
-    [older] = show(strip(send(report)))
-    assert older.startswith(f"n1: {message}")
 
 
-def test_two_alarms_at_both_ends_of_a_link_state_each_fact_once_also_during_an_upgrade():
+def test_two_alarms_at_both_ends_of_a_link_state_each_fact_once():
     texts = (Text("QBER is 26%", detail) for detail in ("keys are refused", "the baseline is 2%"))
     alarms = send(*(report_link("qber-high", "link a - b", text) for text in texts))
     expected = ["n1, n2: on link a - b, QBER is 26%. So. Keys are refused. The baseline is 2%."]
-    assert show(alarms, alarms) == show(strip(alarms), alarms) == expected
+    assert show(alarms, alarms) == expected
 
 
 def test_the_credentials_of_a_principal_are_merged_by_their_fields():
@@ -100,12 +90,12 @@ def test_the_principals_that_no_finding_names_are_counted_once():
     assert rest == "n1, n2: the credentials of 3 more principals will also expire soon. So."
 
 
-def test_a_failure_of_the_backups_is_one_finding_with_or_without_its_sentences():
+def test_a_failure_of_the_backups_is_one_finding():
     text = add_cause("backups fail", Text("the disk is full", "free space"))
-    status = three()["n1"]
-    older = replace(status, backup=replace(status.backup, failure=text))
-    newer = replace(older, node_id="n2", failures=send(Report("backup-failing", text)))
-    [finding] = judge(three() | {"n1": older, "n2": newer}, NOW, CALLER).findings
+    responses = three()
+    for node in ("n1", "n2"):
+        responses = at(node, responses, failures=send(Report("backup-failing", text)))
+    [finding] = judge(responses, NOW, CALLER).findings
     assert finding.message.startswith("n1, n2: backups fail. If that lasts")
     assert finding.message.endswith(". The disk is full. Free space.")
 

@@ -4,8 +4,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 
 import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
 
-from one_node.local_node import ALICE, BOB
+from one_node.local_node import BOB
 from one_node.two_people import APPROVERS, CAROL, DAVE, run_approved
 from protocols.frontend_node import frontend_node
 from protocols.frontend_rows import list_rows
@@ -13,7 +15,7 @@ from protocols.frontend_subject import create_subject
 from qkms.audit import fields_of
 from qkms_client import AsyncClient, errors
 from qkms_node.access.guard import Guard
-from qkms_node.ledger.members.cluster_version import RELEASE_0_7, cluster_version
+from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.service.cluster import versions
 
 pytestmark = pytest.mark.node
@@ -108,19 +110,15 @@ async def test_no_grant_destroys_or_exports_in_any_protocol(tmp_path, monkeypatc
     assert covered == set(expected.split())
 
 
-async def test_an_upgrade_gives_no_grant_new_power(tmp_path, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr(versions, "SUPPORTED", RELEASE_0_7)
-        async with start(tmp_path) as node:
-            _, shown = await grant(node, "crypto.encrypt")
-            assert "will replace no approval" in shown[-1]
-            assert "metadata" not in read_mutation(node, "create_grant")
-            patch.undo()
-            await reach_version(node)
-            unapproved = await node.admin.create_grant(BOB.uri, actions=["crypto.encrypt"], keys=["k"], ttl=HOUR)
-            assert (unapproved.grantor, unapproved.approver) == (ALICE.uri, "")
-            with pytest.raises(errors.ApprovalRequired):
-                await node.bob.encrypt("k", b"x")
+async def test_an_upgrade_gives_no_grant_new_power(tmp_path):
+    async with start(tmp_path) as node:
+        await grant(node, "crypto.encrypt")
+        await node.bob.encrypt("k", b"x")
+        with node.base.store.view() as state:  # releases before 0.8.0 recorded no approver
+            [(name, record)] = state.grants.items()
+            state.grants[name] = replace(record, approver=UNSET)
+        with pytest.raises(errors.ApprovalRequired):
+            await node.bob.encrypt("k", b"x")
 
 
 async def test_the_screen_says_that_derived_keys_survive_the_grant(tmp_path):

@@ -55,7 +55,7 @@ def test_the_hint_names_the_first_classical_keys_and_counts_the_others(init):
 def test_the_default_is_classical_and_a_move_warns(init, tmp_path, monkeypatch):
     config = init("--metrics")
     assert not list(tmp_path.rglob("classical*"))
-    assert report(config) == {"still-classical": "still classical: the cluster's CA"}
+    assert report(config) == {"still-classical": "only classical cryptography protects the cluster's CA"}
     present = config.tls.ca.read_bytes()
     for algorithm in (P256, ML_DSA):
         create_successor(tmp_path / algorithm, present, algorithm)

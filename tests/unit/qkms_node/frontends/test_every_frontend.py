@@ -30,7 +30,6 @@ from protocols.frontend_rows import ALGORITHMS, PROTECT, UNTOLD, kmip_uid, list_
 from protocols.frontend_subject import EVERYTHING, create_subject
 from protocols.frontend_subject import node as node
 from protocols.kmip_node import attribute
-from protocols.kmip_objects import registration
 from qkms.access_patterns import ACTIONS, KEY_ACTIONS
 from qkms_client import RateLimit, Rule
 from qkms_node.api.caller import Caller
@@ -332,9 +331,6 @@ async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
     await node.admin.update_policy("bob", [Rule(("keys.*", "crypto.*"))])
     for row in sorted(rows, key=lambda row: row.frontend != "kmip"):
         await row.send(node, subject)
-    with monkeypatch.context() as patch:  # as before cluster version 9
-        patch.setattr(node.api.objects, "keeps_records", lambda: False)
-        await node.kmip.call(*registration())
     await node.xks("health")
     await node.vault("auth/token/lookup-self", by_token=True)
     await node.transit("keys/derived", type="ed25519", derived=True, exportable=True)

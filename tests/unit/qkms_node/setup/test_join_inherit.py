@@ -143,7 +143,6 @@ def test_a_kme_is_inherited_only_within_its_site(render):
 @pytest.mark.parametrize(
     ("case", "warning"),
     [
-        ({"given": None}, "runs an older release"),
         ({"seal": "keyfile", "sent": {"seal_modes": ("pkcs11",)}}, "other members use pkcs11"),
         ({"origin": {"witness": True}, "sent": {"replaces": "", "seal_modes": ()}}, "is a witness"),
         (

@@ -161,7 +161,7 @@ def test_a_restore_gets_new_types_so_that_it_cannot_replace_the_secrets_of_runni
     assert "secret generic" not in said
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_second_init_loses_no_edit_and_no_node(encoding):
     init(" ".join(f"--node {node}={node}.qkms.qkms.svc" for node in "abcd"))
     types = list_types()

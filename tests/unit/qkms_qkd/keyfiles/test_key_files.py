@@ -177,12 +177,11 @@ def retyped(change: Callable[[str], str]) -> bytes:
     "raw",
     [
         b"\xef\xbb\xbf" + content(THEIRS[0]),
-        content(THEIRS[0]).decode().encode("utf-16"),
         b'{"keys": [%b]}' % content(THEIRS[0]),
         retyped(lambda text: text.rstrip("=")),
         retyped(lambda text: f"{text[:20]}\r\n{text[20:]}\n"),
     ],
-    ids=["byte order mark", "UTF-16", "answer of a KME", "unpadded", "wrapped"],
+    ids=["byte order mark", "answer of a KME", "unpadded", "wrapped"],
 )
 async def test_a_key_is_read_however_its_file_was_saved(tmp_path: Path, raw: bytes) -> None:
     link, folder = site(tmp_path, "node-1")

@@ -171,7 +171,7 @@ class Walk:
             cluster.runtime.trace("world", step.action.name, step.description)
             match step.action:
                 case ReplacementAction.ADD:
-                    await self._add(new, replaces=old if step.is_recorded else None)
+                    await self._add(new, replaces=old)
                 case ReplacementAction.PROMOTE:
                     await self._type("promote", new)
                 case ReplacementAction.REMOVE:

@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 import click
 
+from qkms.oldest_release import OLDEST, OLDEST_RELEASE, describe_too_old, is_old_release
 from qkms_client.cli import options
 from qkms_client.cli.commands.cluster.status import fetch_links, poll_nodes
 from qkms_client.cli.failure import REFUSED, UNAVAILABLE
@@ -36,7 +37,7 @@ def can_restart(
     Run it before each restart or upgrade of a node. The cluster must be able to take a node failure, and the node
     must be able to open its roots again. Where raft.link_keys is require_qkd, both ends of each of its links must
     report that they would get a QKD key now. A node that is down has nothing to lose, nor has a cluster that
-    awaits its restore.
+    awaits its restore. A cluster before 0.12.0 gets a no, because it must upgrade to that release first.
 
     The exit code is 0 only for yes. It is 3 for no, and 4 if no node responds.
 
@@ -72,6 +73,12 @@ def _list_reasons(
 ) -> Iterator[str]:
     if all(member.id != node for member in found.members):
         yield f"it is no member of {found.reference.cluster_id}; check the id and your profile"
+        return
+    if older := [each for each, status in found.statuses.items() if is_old_release(status.version)]:
+        yield describe_too_old(older[0])
+        return
+    if found.reference.active_root and found.reference.cluster_version < OLDEST:
+        yield f"the upgrade to {OLDEST_RELEASE} is unfinished. Upgrade or start the nodes that `qkms status` names"
         return
     if awaits_restore(found.reference) or (verdict.writes and is_out(found, node)):
         return

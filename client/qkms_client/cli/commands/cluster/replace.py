@@ -266,7 +266,7 @@ class _Replacement:
             sae_id=new.sae_id,
             site=None if new.role else new.site,
             witness=new.witness,
-            replaces=self.progress.old if step.is_recorded else None,
+            replaces=self.progress.old,
             token_ttl=self.token_ttl if needs_token else timedelta(seconds=1),
         )
         self.wants_token = False

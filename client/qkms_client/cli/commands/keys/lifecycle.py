@@ -8,7 +8,6 @@ import click
 
 from qkms.fs import lookup
 from qkms.fs.bounded import read_file
-from qkms.fs.text import decode_if_text
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.settings import arguments, review_settings, update_options
 from qkms_client.cli.commands.keys.tables import show_key, show_versions
@@ -29,11 +28,11 @@ def _read_ticket(given: str | None) -> str | None:
     if not (given.startswith(("./", "../", "~/")) or given.endswith(".txt") or lookup.is_visible(given)):
         return given
     try:
-        text = (decode_if_text(read_file(Path(given), _MAX_TICKET_BYTES)) or "").strip()
+        text = read_file(Path(given), _MAX_TICKET_BYTES).decode("utf-8-sig", "replace").strip()
     except OSError as error:
         raise click.UsageError(f"--ticket: the file {given} cannot be read: {error.strerror or error}") from None
     if not text.startswith("qkt1:"):
-        raise click.UsageError(f"--ticket: the file {given} holds no ticket; give a bare key_ID itself")
+        raise click.UsageError(f"--ticket: the file {given} holds no ticket in UTF-8; give a bare key_ID itself")
     return text
 
 

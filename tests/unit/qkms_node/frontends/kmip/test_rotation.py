@@ -1,4 +1,4 @@
-"""KMIP objects that other protocols rotate: refused, and harmless while a member of 0.3.0 still allows it."""
+"""KMIP objects that other protocols rotate: refused, and harmless where release 0.3.0 has allowed it."""
 
 from base64 import b64encode
 
@@ -6,15 +6,15 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from one_node.recorded import unpack
 from protocols.frontend_node import frontend_node
 from protocols.kmip_node import attribute
 from protocols.kmip_objects import ACTIVE, because, read_values
+from protocols.kmip_requests import read
 from qkms_client import Grade, errors
-from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.enumerations import RevocationReason
 from qkms_node.frontends.kmip.names import Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
-from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_4, cluster_version
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -23,16 +23,19 @@ TEXT = b64encode(b"data").decode()
 
 
 @pytest.fixture
-async def node(tmp_path, request, monkeypatch):
-    version = getattr(request, "param", RELEASE_0_3)
-    monkeypatch.setattr("qkms_node.service.cluster.versions.SUPPORTED", version)
+async def node(tmp_path):
     async with frontend_node(tmp_path) as started:
-        store = started.node.node.base.store
-        assert await store.wait_for(lambda state: cluster_version(state) == version, patient(5))
         yield started
 
 
-@pytest.mark.parametrize("node", [RELEASE_0_4], indirect=True)
+@pytest.fixture
+async def rotated(tmp_path):
+    """A node with an active object that was rotated twice, its identifier, and the key that its client got."""
+    old = unpack("rotated_object", tmp_path)
+    async with frontend_node(tmp_path, ledger=old.ledger) as node:
+        yield node, Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, old.facts["uid"]), old.facts["material"]
+
+
 async def test_every_protocol_refuses_to_rotate_an_object(node):
     uid = (await node.kmip.create(ACTIVE)).value
     with pytest.raises(errors.IllegalTransition, match="ReKey"):
@@ -50,14 +53,12 @@ async def test_rekey_keeps_the_protection_of_an_object(node):
     assert (key.deletion_protection, key.required_grade) == (True, Grade.PQC)
 
 
-async def test_a_rotated_object_serves_its_client_until_that_revokes_it(node):
+async def test_a_rotated_object_serves_its_client_until_that_revokes_it(rotated):
+    node, uid, material = rotated
     kmip = node.kmip
-    uid = await node.kmip.create(ACTIVE)
-    before = await kmip.call(Operation.GET, uid)
-    await node.admin.rotate_key(uid.value)
     assert await read_values(kmip, uid, "State") == [State.ACTIVE]
     assert await kmip.locate(attribute("State", State.ACTIVE, Type.ENUMERATION)) == [uid]
-    assert await kmip.call(Operation.GET, uid) == before
+    assert read(await kmip.call(Operation.GET, uid), Tag.KEY_MATERIAL) == material
     encrypted = await kmip.call(Operation.ENCRYPT, uid, DATA)
     assert (await kmip.call(Operation.DECRYPT, *encrypted.value)).get(Tag.DATA) == DATA
     assert await kmip.attempt((Operation.DESTROY, uid)) == [Reason.PERMISSION_DENIED]
@@ -68,7 +69,6 @@ async def test_a_rotated_object_serves_its_client_until_that_revokes_it(node):
     assert await kmip.attempt((Operation.ENCRYPT, uid, DATA)) == [Reason.PERMISSION_DENIED]
 
 
-@pytest.mark.parametrize("node", [RELEASE_0_4], indirect=True)
 async def test_a_key_of_another_protocol_keeps_the_version_that_a_client_has_activated(node):
     await node.admin.create_key("native", exportable=True)
     await node.transit("keys/vault", exportable=True)
@@ -89,14 +89,12 @@ async def test_a_key_of_another_protocol_keeps_the_version_that_a_client_has_act
         await node.transit(f"keys/{name}/config", min_decryption_version=2)
 
 
-async def test_later_versions_of_a_destroyed_object_neither_encrypt_nor_leave(node):
-    uid = await node.kmip.create(ACTIVE)
+async def test_later_versions_of_a_destroyed_object_neither_encrypt_nor_leave(rotated):
+    node, uid, _ = rotated
     name = uid.value
     public = rsa.generate_private_key(65537, 2048).public_key()
     pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     await node.transit("keys/other/import", type="rsa-2048", public_key=pem.decode())
-    for _ in range(2):
-        await node.admin.rotate_key(name)
     ciphertext = (await node.transit(f"encrypt/{name}", plaintext=TEXT))["ciphertext"]
     uses = [
         (f"encrypt/{name}", {"plaintext": TEXT}),

@@ -7,30 +7,17 @@ import json
 from pathlib import Path
 
 import msgspec
-import pytest
 from jsonschema import Draft202012Validator
 from msgspec import inspect
 from msgspec.structs import replace
 from tests.vectors.record_command_schemas import describe_commands
 
+from qkms.oldest_release import OLDEST
 from qkms_node.ledger.commands import COMMANDS
 from qkms_node.ledger.members.cluster_version import SUPPORTED, required_version
 from real_clusters.released import LAST, LAST_CLUSTER_VERSION
 
 VECTORS = Path(__file__).parents[4] / "vectors"
-RELEASES = {
-    "d45fc42": 11,
-    "163f2b6": 12,
-    "7989696": 13,
-    "7e9d28c": 14,
-    "e5bd220": 15,
-    "e358c64": 16,
-    "3c3d6d3": 17,
-    "1baf706": 18,
-    "cd92633": 19,
-    "a5aed4a": 20,
-}
-"""The cluster version of each recorded release. The commands of 0.2.0 have the same schemas as those of 0.3.0."""
 SCALARS = {
     inspect.NoneType: [None],
     inspect.BoolType: [False, True],
@@ -41,8 +28,8 @@ SCALARS = {
 }
 
 
-def read_schemas(commit):
-    return json.loads((VECTORS / f"commands-{commit}.json").read_text())
+def read_schemas():
+    return json.loads((VECTORS / f"commands-{LAST}.json").read_text())
 
 
 def list_samples(kind):
@@ -91,9 +78,8 @@ def list_unreadable(schemas, version):
     return sorted({problem for each in allowed if (problem := find_problem(schemas, each))})
 
 
-@pytest.mark.parametrize(("commit", "version"), RELEASES.items())
-def test_a_release_can_read_every_command_of_its_cluster_version(commit, version):
-    problems = list_unreadable(read_schemas(commit), version)
+def test_a_release_can_read_every_command_of_its_cluster_version():
+    problems = list_unreadable(read_schemas(), LAST_CLUSTER_VERSION)
     assert not problems, "required_version() must hold these back:\n" + "\n".join(problems)
 
 
@@ -106,10 +92,9 @@ def test_new_commands_fields_and_values_are_noticed():
     assert places == {"TrimKey is unknown", "UpdateKey.changes", "ConfigureKey.changes", "ReportLinkAlarm.alarm"}
 
 
-@pytest.mark.parametrize("commit", RELEASES)
-def test_released_fields_keep_their_defaults_and_new_fields_are_optional(commit):
+def test_released_fields_keep_their_defaults_and_new_fields_are_optional():
     current = describe_commands()
-    for name, released in read_schemas(commit).items():
+    for name, released in read_schemas().items():
         assert set(current[name].get("required", ())) <= set(released.get("required", ())), name
         assert set(current[name].get("enum", ())) >= set(released.get("enum", ())), name
         for field, schema in released.get("properties", {}).items():
@@ -117,6 +102,6 @@ def test_released_fields_keep_their_defaults_and_new_fields_are_optional(commit)
                 assert current[name]["properties"][field]["default"] == schema["default"], f"{name}.{field}"
 
 
-def test_the_last_release_is_recorded():
-    assert RELEASES[LAST] == LAST_CLUSTER_VERSION
+def test_upgrades_roll_from_the_last_release():
+    assert OLDEST <= LAST_CLUSTER_VERSION
     assert LAST_CLUSTER_VERSION in (SUPPORTED - 1, SUPPORTED)

@@ -4,6 +4,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from ledgers.ledger_world import NODES, request
 from qkms_node.access.guard import Guard
@@ -118,7 +120,7 @@ async def pair(tmp_path: Path) -> Pair:
         c.ActivateRoot(1),
     )
     new = await made.ahead.materials.generate("alice", "payments", "AES_256_GCM")
-    made.both(c.CreateKey(request(), "payments", "AES_256_GCM", 0, 0, {}, new))
+    made.both(c.CreateKey(request(), "payments", "AES_256_GCM", 0, 0, {}, replace(new, algorithm=UNSET)))
     return made
 
 

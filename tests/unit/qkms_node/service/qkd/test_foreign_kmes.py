@@ -8,11 +8,11 @@ import subprocess
 import threading
 import time
 from contextlib import AsyncExitStack
-from enum import IntEnum
 
 import msgspec
 import pytest
 from aiohttp import web
+from msgspec.structs import replace
 
 from basics.sample_files import NODE_TOML
 from kmes.certificates import TestAuthority
@@ -26,7 +26,7 @@ from qkms_node.api.convert import link_messages
 from qkms_node.assembly.links import make_links
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import load
-from qkms_node.service.qkd.monitoring.history_file import FILE_NAME, decode_history
+from qkms_node.service.qkd.monitoring.history_file import FILE_NAME, History, decode_history
 from qkms_node.service.qkd.monitoring.monitor import collect_metrics
 from qkms_node.telemetry.files import earliest_expiry
 from qkms_qkd.errors import LinkError
@@ -311,18 +311,19 @@ async def test_a_kme_that_stops_answering_changes_its_alarm(site):
     assert site.alarms == {("KME_UNREACHABLE", "MAJOR")}
 
 
-async def test_a_released_node_can_read_a_history_with_new_alarms(site):
-    kinds = IntEnum("Kinds", list("abcdef"))
-    alarms = list[msgspec.defstruct("Alarm", [("kind", kinds)])]
-    links = dict[str, msgspec.defstruct("Link", [("raised", alarms)])]
-    released = msgspec.defstruct("History", [("links", links), ("steps", alarms)])
+async def test_a_history_of_the_last_release_keeps_the_alarms_that_it_stored_apart(site):
     site.export(12, "")
     await site.start(site.source)
-    stored = (site.folder / "data" / FILE_NAME).read_bytes()
-    assert [step.kind for step in msgspec.msgpack.decode(stored, type=released).steps] == [3]
-    history = decode_history(stored)
+    history = decode_history((site.folder / "data" / FILE_NAME).read_bytes())
     assert history.steps == site.links.monitor.steps
-    assert [len(link.raised) for link in history.links.values()] == [2]
+    [(name, link)] = history.links.items()
+    first, second = link.raised
+    released = History(
+        {name: replace(link, raised=[first])}, history.steps[1:], {name: [second]}, {0: history.steps[0]}
+    )
+    read = decode_history(msgspec.msgpack.encode(released))
+    assert read.links == history.links
+    assert read.steps == history.steps
 
 
 SNMPD = """createUser qkms SHA-256 AUTH-PASSWORD AES PRIV-PASSWORD

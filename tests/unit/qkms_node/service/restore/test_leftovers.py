@@ -32,18 +32,17 @@ def restore_into(world, backup):
 
 
 @pytest.mark.parametrize(
-    ("version", "configured", "site", "kept", "by_hand"),
+    ("configured", "site", "kept", "by_hand"),
     [
-        (12, PREFER, "north", (REQUIRE, "north"), 0),
-        (12, PQC, "south", (None, ""), 2),
-        (11, PREFER, "north", (None, ""), 2),
+        (PREFER, "north", (REQUIRE, "north"), 0),
+        (PQC, "south", (None, ""), 2),
     ],
 )
-def test_policy_and_site_are_kept_or_reported(version, configured, site, kept, by_hand):
-    backup = save(build(version, PREFER, "north", root_policy=REQUIRE, preferred_site="north"))
-    new = build(version, configured, site)
+def test_policy_and_site_are_kept_or_reported(configured, site, kept, by_hand):
+    backup = save(build(12, PREFER, "north", root_policy=REQUIRE, preferred_site="north"))
+    new = build(12, configured, site)
     findings = Findings()
-    note_preferences(backup, read_topology(new.state), [], 0, findings, adopts=version == 12)
+    note_preferences(backup, read_topology(new.state), [], 0, findings)
     restore_into(new, backup)
     declared = get_declaration(new.state)
     assert (declared.root_policy, declared.preferred_site) == kept

@@ -1,7 +1,5 @@
 """A restore replays a revocation by issuer and serial, in a form that every member can apply."""
 
-import pytest
-
 from ledgers.audit_replay import begin, save
 from ledgers.ledger_world import request
 from one_node.local_node import config
@@ -22,8 +20,7 @@ from qkms_node.service.restore.successors import Deployment
 NAMED, TWIN = (CertificateId(ca * 64, "01", "external:kmip/array", 1, (ca * 64,)) for ca in "12")
 
 
-@pytest.mark.parametrize("version", [SERVICES, RELEASE_0_3])
-def test_revocation_by_issuer_and_serial_is_replayed(tmp_path, version):
+def test_revocation_by_issuer_and_serial_is_replayed(tmp_path):
     world = begin(SERVICES)
     backup = save(world)
     world.do(c.RaiseVersion(RELEASE_0_3))
@@ -37,7 +34,7 @@ def test_revocation_by_issuer_and_serial_is_replayed(tmp_path, version):
         settings,
         "operator",
         world.time_ms,
-        version,
+        RELEASE_0_3,
         "",
         100,
         (),
@@ -48,8 +45,8 @@ def test_revocation_by_issuer_and_serial_is_replayed(tmp_path, version):
         Draft(backup, tail, pb.RestoreOptions(has_audit=True), target.now_ms), pb.BackupHeader(), target, 0, b""
     )
     assert find_revocation(backup, NAMED)
-    assert (find_revocation(backup, TWIN) is None) == (version == RELEASE_0_3)
+    assert find_revocation(backup, TWIN) is None
     assert all(
-        required_version(c.RevokeCertificates(request(), each.selector)) <= version
+        required_version(c.RevokeCertificates(request(), each.selector)) <= RELEASE_0_3
         for each in backup.revocations.values()
     )

@@ -284,11 +284,14 @@ async def test_parts_of_a_restore_may_be_repeated_but_not_left_out(
             await stub.PrepareRestore(pb.PrepareRestoreRequest(part=parts[0], dry_run=True))
             with pytest.raises(Exception, match="not in progress"):
                 await stub.PrepareRestore(pb.PrepareRestoreRequest(part=parts[1], dry_run=True))
+        with pytest.raises(Exception, match="PrepareRestore first"):
+            await stub.RestoreBackup(parts[0])
         for part in (parts[0], parts[0], parts[1], parts[0], parts[1], parts[2], parts[2], parts[0]):
-            response = await stub.RestoreBackup(part)
-        assert response.key_count == 1
-
-        parts[1].restore_id = str(uuid.uuid4())
-        async with local_node(tmp_path / "another") as another, another.channel() as channel_to:
-            with pytest.raises(Exception, match="not in progress"):
-                await cluster_pb2_grpc.ClusterServiceStub(channel_to).RestoreBackup(parts[1])
+            await stub.PrepareRestore(pb.PrepareRestoreRequest(part=part))
+        commit = pb.RestoreBackupRequest(restore_id=restore_id, prepared=True)
+        with pytest.raises(Exception, match="not prepared"):
+            await stub.RestoreBackup(commit)
+        named = pb.RestoreBackupRequest(restore_id=restore_id)
+        await stub.PrepareRestore(pb.PrepareRestoreRequest(part=named, options=pb.RestoreOptions()))
+        for _ in range(2):
+            assert (await stub.RestoreBackup(commit)).key_count == 1
