@@ -30,7 +30,7 @@ KEY_ACTIONS = CONTEXT_ACTIONS | _expand(
     crypto="decapsulate decrypt_raw encapsulate encrypt_raw mac public_key sign verify verify_mac",
     grants="create",
     keys="abort activate compromise create delete destroy disable enable export get import list make_exportable "
-    "purge restore rotate stage update validate watch",
+    "purge restore rotate stage update usage validate watch",
 )
 PAIR_ACTIONS = _expand(northbound="collect draw")
 """Actions on a pair of SAEs, which rules name in place of a key."""

@@ -44,6 +44,9 @@ MUTATIONS_GENESIS = hashlib.sha256(labels.lp(labels.AUDIT_MUTATIONS)).digest()
 DISABLED_CODES = ("VERSION_DISABLED", "KEY_DISABLED")
 """The codes of a call that needs a disabled version. Nodes record each such call, and `keys retire` finds them."""
 
+DETAIL_PART = "detail_part"
+"""The method of the records that follow a mutation whose arguments are too long for its own record."""
+
 CANNOT_BE_READ = "cannot be read"
 """How the problem in a node's verdict begins if a read has failed, so that the chain's state is unknown."""
 

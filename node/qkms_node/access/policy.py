@@ -56,7 +56,7 @@ MANAGES_ACCESS = (
 )
 """Actions that an admin may always perform."""
 
-FILTERED = ("keys.list", "keys.watch", "keys.import")
+FILTERED = ("keys.list", "keys.watch", "keys.import", "keys.usage")
 """Actions whose first check names no key, and passes for whoever may perform them on some key.
 
 A listing then shows each caller only its keys, and an import checks its key later.

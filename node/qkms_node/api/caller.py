@@ -22,8 +22,10 @@ class Caller:
     principal: str = ""
     """Empty if authentication failed; `problem` then says why."""
     problem: str = ""
+    former_principal: str = ""
+    """Whose credential it is, if authentication failed although the credential is authentic, as when revoked."""
     credential: str = ""
-    """`tokens/ID`, `accessKeys/ID` or `psks/ID`; empty for a client certificate, unless it is revoked."""
+    """`tokens/ID`, `accessKeys/ID` or `psks/ID`; empty for a client certificate, unless it is refused."""
     expires_s: float = inf
     """Unix time at which the credential expires; for a certificate, the earliest expiry in its chain."""
     notice_s: float = inf

@@ -36,6 +36,8 @@ class Fields(msgspec.Struct, frozen=True, gc=False):
     metadata: dict[str, str] = {}
     node: str = ""
     address: str = ""
+    versions: tuple[str, ...] | None = None
+    """None in the calls of releases before 0.13.0, which also name no certificate as their credential."""
 
 
 decode_fields = msgspec.json.Decoder(Fields).decode

@@ -4,6 +4,9 @@ A refused caller may call as often as it likes. With one record per call, it cou
 cannot write its audit log refuses everybody. The counts preserve who was refused, for what, and how often. Pure:
 uses the times of the records.
 
+A revoked credential is a caller of its own, so that a thief and the service that it has robbed cannot hide each
+other's refusals.
+
 Signed requests of AWS KMS always get their own record: one principal stands for all callers in AWS, and only the
 record's metadata names them. So do calls for a disabled key or version: a count names no key, so `keys retire`
 would take the version for unused. Only a caller that may use the key gets those refusals.
@@ -19,7 +22,7 @@ PERIOD_MS = 60_000
 ONE_BY_ONE = 30
 """Number of refusals per caller and period that get their own record."""
 MOST = 1_000
-"""Maximum number of separate counts in a period; each is for a caller, a method and a code."""
+"""Maximum number of separate counts in a period; each is for a caller, a credential, a method and a code."""
 OTHERS = "others"
 """The name under which callers are counted together once the limit MOST is reached."""
 
@@ -27,7 +30,7 @@ OTHERS = "others"
 _NO_REFUSAL = frozenset({"OK", "STREAMING", "CANCELLED", "OUTCOME_UNKNOWN", "INTERNAL", "HTTP_200"})
 _ALWAYS_RECORDED = _NO_REFUSAL.union(DISABLED_CODES)
 
-_Alike = tuple[str, str, str]
+_Alike = tuple[str, str, str, str]
 
 
 class Refusals:
@@ -35,7 +38,7 @@ class Refusals:
 
     def __init__(self) -> None:
         self._end_ms = 0
-        self._of_caller: Counter[str] = Counter()
+        self._of_caller: Counter[tuple[str, str]] = Counter()
         self._counted: Counter[_Alike] = Counter()
 
     def counts(self, record: Mapping[str, Any]) -> bool:
@@ -44,14 +47,18 @@ class Refusals:
             return False
         if not self._end_ms:
             self._end_ms = record["time_ms"] + PERIOD_MS
-        caller = record["principal"]
+        principal = record["principal"]
+        credential = record.get("credential", "") if principal else ""  # anybody can make up a token
+        caller = principal, credential if record["code"] == "UNAUTHENTICATED" else ""
         if caller not in self._of_caller and len(self._of_caller) >= MOST:
-            caller = OTHERS
+            principal, credential = caller = OTHERS, ""
         self._of_caller[caller] += 1
         if self._of_caller[caller] <= ONE_BY_ONE:
             return False
-        alike = (caller, record["method"], record["code"])
-        self._counted[alike if alike in self._counted or len(self._counted) < MOST else (OTHERS, "", "")] += 1
+        alike = (principal, credential, record["method"], record["code"])
+        if alike not in self._counted and len(self._counted) >= MOST // 2:  # one principal may have many tokens
+            alike = (principal, "", record["method"], record["code"])
+        self._counted[alike if alike in self._counted or len(self._counted) < MOST else (OTHERS, "", "", "")] += 1
         return True
 
     def due(self, now_ms: int, at_once: bool = False) -> list[dict[str, Any]]:
@@ -61,7 +68,8 @@ class Refusals:
             return []
         told = [
             {"time_ms": now_ms, "principal": caller, "method": method, "code": code, "count": number}
-            for (caller, method, code), number in self._counted.items()
+            | ({"credential": credential} if credential else {})
+            for (caller, credential, method, code), number in self._counted.items()
         ]
         self._end_ms = 0
         self._of_caller.clear()

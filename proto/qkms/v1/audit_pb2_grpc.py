@@ -54,6 +54,21 @@ class AuditServiceStub:
                 request_serializer=qkms_dot_v1_dot_audit__pb2.ListAnchorsRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_audit__pb2.ListAnchorsResponse.FromString,
                 _registered_method=True)
+        self.ListUsage = channel.unary_unary(
+                '/qkms.v1.AuditService/ListUsage',
+                request_serializer=qkms_dot_v1_dot_audit__pb2.ListUsageRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_audit__pb2.ListUsageResponse.FromString,
+                _registered_method=True)
+        self.GetLastUses = channel.unary_unary(
+                '/qkms.v1.AuditService/GetLastUses',
+                request_serializer=qkms_dot_v1_dot_audit__pb2.GetLastUsesRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_audit__pb2.GetLastUsesResponse.FromString,
+                _registered_method=True)
+        self.ListBusiest = channel.unary_unary(
+                '/qkms.v1.AuditService/ListBusiest',
+                request_serializer=qkms_dot_v1_dot_audit__pb2.ListBusiestRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_audit__pb2.ListBusiestResponse.FromString,
+                _registered_method=True)
         self.AnchorAudit = channel.unary_unary(
                 '/qkms.v1.AuditService/AnchorAudit',
                 request_serializer=qkms_dot_v1_dot_audit__pb2.AnchorAuditRequest.SerializeToString,
@@ -114,6 +129,43 @@ class AuditServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListUsage(self, request, context):
+        """Lists who has used which key version at the responding node, by key, version, principal and method.
+
+        Kind: read, without secrets.
+        Action: `keys.usage`; the response has only the keys on which the caller has it.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetLastUses(self, request, context):
+        """Returns when each of some keys was last used at the responding node.
+
+        Kind: read, without secrets.
+        Action: `keys.usage`; the response has only the keys on which the caller has it.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBusiest(self, request, context):
+        """Lists the principals and methods with the most calls at the responding node in the last five minutes.
+
+        Kind: read, without secrets.
+        Action: `audit.query`.
+        Idempotency: read.
+        Consistency: the responding node's own memory.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def AnchorAudit(self, request, context):
         """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
 
@@ -149,6 +201,21 @@ def add_AuditServiceServicer_to_server(servicer, server):
                     servicer.ListAnchors,
                     request_deserializer=qkms_dot_v1_dot_audit__pb2.ListAnchorsRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_audit__pb2.ListAnchorsResponse.SerializeToString,
+            ),
+            'ListUsage': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListUsage,
+                    request_deserializer=qkms_dot_v1_dot_audit__pb2.ListUsageRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_audit__pb2.ListUsageResponse.SerializeToString,
+            ),
+            'GetLastUses': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetLastUses,
+                    request_deserializer=qkms_dot_v1_dot_audit__pb2.GetLastUsesRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_audit__pb2.GetLastUsesResponse.SerializeToString,
+            ),
+            'ListBusiest': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBusiest,
+                    request_deserializer=qkms_dot_v1_dot_audit__pb2.ListBusiestRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_audit__pb2.ListBusiestResponse.SerializeToString,
             ),
             'AnchorAudit': grpc.unary_unary_rpc_method_handler(
                     servicer.AnchorAudit,
@@ -264,6 +331,87 @@ class AuditService:
             '/qkms.v1.AuditService/ListAnchors',
             qkms_dot_v1_dot_audit__pb2.ListAnchorsRequest.SerializeToString,
             qkms_dot_v1_dot_audit__pb2.ListAnchorsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListUsage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.AuditService/ListUsage',
+            qkms_dot_v1_dot_audit__pb2.ListUsageRequest.SerializeToString,
+            qkms_dot_v1_dot_audit__pb2.ListUsageResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetLastUses(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.AuditService/GetLastUses',
+            qkms_dot_v1_dot_audit__pb2.GetLastUsesRequest.SerializeToString,
+            qkms_dot_v1_dot_audit__pb2.GetLastUsesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBusiest(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.AuditService/ListBusiest',
+            qkms_dot_v1_dot_audit__pb2.ListBusiestRequest.SerializeToString,
+            qkms_dot_v1_dot_audit__pb2.ListBusiestResponse.FromString,
             options,
             channel_credentials,
             insecure,

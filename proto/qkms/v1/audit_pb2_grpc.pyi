@@ -74,6 +74,31 @@ class AuditServiceStub:
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
     """
+    ListUsage: _grpc.UnaryUnaryMultiCallable[_audit_pb2.ListUsageRequest, _audit_pb2.ListUsageResponse]
+    """Lists who has used which key version at the responding node, by key, version, principal and method.
+
+    Kind: read, without secrets.
+    Action: `keys.usage`; the response has only the keys on which the caller has it.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND.
+    """
+    GetLastUses: _grpc.UnaryUnaryMultiCallable[_audit_pb2.GetLastUsesRequest, _audit_pb2.GetLastUsesResponse]
+    """Returns when each of some keys was last used at the responding node.
+
+    Kind: read, without secrets.
+    Action: `keys.usage`; the response has only the keys on which the caller has it.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    """
+    ListBusiest: _grpc.UnaryUnaryMultiCallable[_audit_pb2.ListBusiestRequest, _audit_pb2.ListBusiestResponse]
+    """Lists the principals and methods with the most calls at the responding node in the last five minutes.
+
+    Kind: read, without secrets.
+    Action: `audit.query`.
+    Idempotency: read.
+    Consistency: the responding node's own memory.
+    """
     AnchorAudit: _grpc.UnaryUnaryMultiCallable[_audit_pb2.AnchorAuditRequest, _audit_pb2.AnchorAuditResponse]
     """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
 
@@ -120,6 +145,31 @@ class AuditServiceAsyncStub(AuditServiceStub):
     Action: `audit.query`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
+    """
+    ListUsage: _aio.UnaryUnaryMultiCallable[_audit_pb2.ListUsageRequest, _audit_pb2.ListUsageResponse]  # type: ignore[assignment]
+    """Lists who has used which key version at the responding node, by key, version, principal and method.
+
+    Kind: read, without secrets.
+    Action: `keys.usage`; the response has only the keys on which the caller has it.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND.
+    """
+    GetLastUses: _aio.UnaryUnaryMultiCallable[_audit_pb2.GetLastUsesRequest, _audit_pb2.GetLastUsesResponse]  # type: ignore[assignment]
+    """Returns when each of some keys was last used at the responding node.
+
+    Kind: read, without secrets.
+    Action: `keys.usage`; the response has only the keys on which the caller has it.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    """
+    ListBusiest: _aio.UnaryUnaryMultiCallable[_audit_pb2.ListBusiestRequest, _audit_pb2.ListBusiestResponse]  # type: ignore[assignment]
+    """Lists the principals and methods with the most calls at the responding node in the last five minutes.
+
+    Kind: read, without secrets.
+    Action: `audit.query`.
+    Idempotency: read.
+    Consistency: the responding node's own memory.
     """
     AnchorAudit: _aio.UnaryUnaryMultiCallable[_audit_pb2.AnchorAuditRequest, _audit_pb2.AnchorAuditResponse]  # type: ignore[assignment]
     """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
@@ -188,6 +238,49 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         Action: `audit.query`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
+        """
+
+    @_abc_1.abstractmethod
+    def ListUsage(
+        self,
+        request: _audit_pb2.ListUsageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_pb2.ListUsageResponse, _abc.Awaitable[_audit_pb2.ListUsageResponse]]:
+        """Lists who has used which key version at the responding node, by key, version, principal and method.
+
+        Kind: read, without secrets.
+        Action: `keys.usage`; the response has only the keys on which the caller has it.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND.
+        """
+
+    @_abc_1.abstractmethod
+    def GetLastUses(
+        self,
+        request: _audit_pb2.GetLastUsesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_pb2.GetLastUsesResponse, _abc.Awaitable[_audit_pb2.GetLastUsesResponse]]:
+        """Returns when each of some keys was last used at the responding node.
+
+        Kind: read, without secrets.
+        Action: `keys.usage`; the response has only the keys on which the caller has it.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
+        """
+
+    @_abc_1.abstractmethod
+    def ListBusiest(
+        self,
+        request: _audit_pb2.ListBusiestRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_pb2.ListBusiestResponse, _abc.Awaitable[_audit_pb2.ListBusiestResponse]]:
+        """Lists the principals and methods with the most calls at the responding node in the last five minutes.
+
+        Kind: read, without secrets.
+        Action: `audit.query`.
+        Idempotency: read.
+        Consistency: the responding node's own memory.
         """
 
     @_abc_1.abstractmethod

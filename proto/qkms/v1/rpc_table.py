@@ -5,7 +5,10 @@ from qkms.rpc_facts import Kind, RpcFacts
 RPCS = {
     "AuditService/AnchorAudit": RpcFacts(Kind.WRITE, secret=False),
     "AuditService/GetAuditHead": RpcFacts(Kind.ROUTINE_READ, secret=False),
+    "AuditService/GetLastUses": RpcFacts(Kind.READ, secret=False),
     "AuditService/ListAnchors": RpcFacts(Kind.READ, secret=False),
+    "AuditService/ListBusiest": RpcFacts(Kind.READ, secret=False),
+    "AuditService/ListUsage": RpcFacts(Kind.READ, secret=False),
     "AuditService/QueryAudit": RpcFacts(Kind.ROUTINE_READ, secret=False),
     "AuditService/VerifyAudit": RpcFacts(Kind.READ, secret=False),
     "CertificateService/ListCertificates": RpcFacts(Kind.READ, secret=False),

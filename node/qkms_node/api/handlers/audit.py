@@ -16,8 +16,9 @@ from qkms_node.audit.spool import STEM as MUTATIONS
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.service.audit.anchoring import signed
+from qkms_node.service.audit.filters import Filter
 from qkms_node.service.audit.gaps import Gap
-from qkms_node.service.audit.reader import CALLS, Filter, Record
+from qkms_node.service.audit.reader import CALLS, Record
 from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.audit.verification import MAX_PART, Progress
 from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK
@@ -48,11 +49,20 @@ class AuditHandlers(Handlers):
         size = fields.page_size(request.page_size)
         after = paging.number(request.page_token)
         page = await self._audit.query(caller.principal, chain, parse_filter(request.filter), after, size)
-        return pb.QueryAuditResponse(
+        response = pb.QueryAuditResponse(
             header=self._headers.make(STALE_OK),
-            records=map(record, page.records),
             next_page_token=str(page.after) if page.after else "",
+            undecided=pb.UndecidedRecords(
+                earlier_release_time=timestamp(page.undecided.earlier_release_ms),
+                counted_time=timestamp(page.undecided.counted_ms),
+            ),
         )
+        for found in page.records:
+            if request.lines_only and not found.damage:
+                response.records.add(line=found.line)
+            else:
+                response.records.append(record(found))
+        return response
 
     @read("audit.verify")
     async def VerifyAudit(self, caller: Caller, request: pb.VerifyAuditRequest) -> pb.VerifyAuditResponse:
@@ -143,7 +153,7 @@ def record(found: Record) -> pb.AuditRecord:
 
 def parse_filter(message: pb.AuditFilter) -> Filter:
     """Converts a filter. Raises InvalidField."""
-    names = "principal", "method", "resource", "code", "request_id", "metadata"
+    names = "principal", "method", "resource", "code", "request_id", "metadata", "credential"
     patterns = {name: getattr(message, name) for name in names}
     for name, pattern in patterns.items():
         if len(pattern) > MAX_PATTERN:

@@ -115,6 +115,14 @@ class LoginHandlers(Handlers):
         self._callers[peer] = token, caller
         return caller
 
+    def name_refused_token(self, peer: Caller, secret: str) -> Caller:
+        """Returns the caller with the id and the former principal of an invalid token, for the audit record.
+
+        The id is a hash of the secret, so nobody can present that of another token.
+        """
+        name, principal = self._tokens.identify_ended(secret)
+        return replace(peer, credential=f"tokens/{name}", former_principal=principal) if name else peer
+
     @write("auth.login", name="PolicyService/CreateToken")
     async def log_in(self, caller: Caller, wanted: NewToken | None) -> tuple[TokenRecord, str]:
         """Returns a new token for the caller, and its secret."""

@@ -29,6 +29,8 @@ async def authenticate(api: Api, request: Request, path: str) -> Caller:
             "invalid token: it is unknown, has expired or was revoked, or its CA or name is no longer trusted; "
             "log in again"
         )
+        if not peer.issuer:
+            peer = api.logins.name_refused_token(peer, secret)
     return peer if peer.issuer else replace(peer, principal="", problem=problem)
 
 

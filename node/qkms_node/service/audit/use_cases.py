@@ -11,8 +11,9 @@ from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.ledger.commands import Outcome, Request
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.audit.anchoring import FOLDER, Anchorer
+from qkms_node.service.audit.filters import Filter
 from qkms_node.service.audit.gaps import Gap, find_gaps
-from qkms_node.service.audit.reader import CALLS, Filter, Page, call_page, mutation_page
+from qkms_node.service.audit.reader import CALLS, Page, call_page, mutation_page
 from qkms_node.service.audit.verification import MAX_PART, Progress, Verification, read_window
 from qkms_node.service.audit.verifier import describe_read_error
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness

@@ -8,6 +8,7 @@ from qkms.crypto import clouds
 from qkms.crypto.wrapping import RSA_BITS, Method, WrappingPrivateKey, WrappingRejected, load_rsa_public, wrap
 from qkms.errors import InvalidInput
 from qkms_node.access.guard import Guard
+from qkms_node.audit.trail import note_versions
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import MaterialRejected
@@ -118,6 +119,7 @@ class ImportExport:
             exact=wanted.level in EXACT,
         )
         self._versions.missed.note(key_id, number)
+        note_versions(self._versions.select(key_id, number).names)
         with self._store.view() as state:
             key, version = version_for(state, key_id, number, Use.EXPORT)
             root = state.roots[version.epoch]

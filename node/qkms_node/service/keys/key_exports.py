@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 
 from cryptography.hazmat.primitives.hashes import HashAlgorithm
@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.hashes import HashAlgorithm
 from qkms.crypto.clouds import MIN_RSA_BITS
 from qkms.crypto.wrapping import WrappingRejected, load_rsa_public, wrap_rsa_aes
 from qkms_node.access.guard import Guard
+from qkms_node.audit.trail import note_versions
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import MACS, PUBLIC_KEY_ENCRYPTION
 from qkms_node.keys.hierarchy.importing import encode_material
@@ -98,6 +99,7 @@ class KeyExports:
                 numbers = iterate_numbers(state, key_id, max(0, key.min_decrypt - 1))
                 records = [each for n in numbers if (each := state.versions[key_id, n]).state in DECRYPTS]
             else:
+                _note_asked(key_id, filter(None, [state.versions.get((key_id, number or key.primary))]))
                 records = [version_for(state, key_id, number or None, Use.EXPORT)[1]]
         wrapped = {}
         try:
@@ -130,6 +132,7 @@ class KeyExports:
         is_public_only = key.algorithm == PUBLIC_ONLY and key.transit and key.transit.imported
         if not is_public_only and key.algorithm not in PUBLIC_KEY_ENCRYPTION:
             raise InvalidField("destination", f"has algorithm {key.algorithm}; name an RSA key for encryption")
+        _note_asked(key_id, [version])
         with self._materials.open(key, version, root) as material:
             return encode_material(PUBLIC_ONLY, material) if is_public_only else version.public_key
 
@@ -140,6 +143,7 @@ class KeyExports:
 
         After the last one, it raises QkmsError if the key has changed or the permission was withdrawn meanwhile.
         """
+        _note_asked(key.key_id, records)
         for count, record in enumerate(records, start=1):
             self._guard.still(principal, "keys.export", key.key_id, (), int(record.grade))
             with self._store.view() as state:
@@ -152,6 +156,10 @@ class KeyExports:
         with self._store.view() as state:
             if state.key(key.key_id).revision != key.revision:
                 raise QkmsError("NOT_COMMITTED", f"keys/{key.key_id} changed meanwhile; retry", retry_after_s=0.2)
+
+
+def _note_asked(key_id: str, records: Iterable[VersionRecord]) -> None:
+    note_versions(tuple(f"keys/{key_id}/versions/{each.version}" for each in records))
 
 
 def _predict_import(key: KeyRecord, record: VersionRecord, chain: str) -> ImportedVersion:

@@ -11,8 +11,9 @@ from qkms_node.audit.segments import first_of, lines_after, segments
 from qkms_node.audit.spool import STEM, Spool
 from qkms_node.audit.summaries import Summaries
 from qkms_node.ledger.access import audit
+from qkms_node.service.audit.filters import Filter
 from qkms_node.service.audit.gaps import find_gaps
-from qkms_node.service.audit.reader import Filter, Window, mutation_lines, mutation_page
+from qkms_node.service.audit.reader import Window, mutation_lines, mutation_page
 from qkms_node.service.audit.verifier import verify_mutations
 
 START = Head(0, MUTATIONS_GENESIS)

@@ -16,7 +16,8 @@ from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.audit.segments import segments
 from qkms_node.audit.summaries import Summaries
 from qkms_node.service.audit import reader
-from qkms_node.service.audit.reader import Filter, call_page
+from qkms_node.service.audit.filters import Filter
+from qkms_node.service.audit.reader import call_page
 
 GENESIS = Head(0, calls_genesis("c", "node-1"))
 RECENT = Filter(start_ms=95)

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from qkms.audit import DETAIL_PART
 from qkms_node.ledger.commands import select_methods
 from qkms_node.ledger.facts import Restore
 from qkms_node.ledger.state import Refusal, State
@@ -15,7 +16,7 @@ from qkms_node.service.restore.replay.records import Mutation
 
 WITHOUT_EFFECT = select_methods(Restore.IGNORED, Restore.LISTED) | {
     # Records that no command writes: of changes to roots, and of scheduled actions.
-    *("qkd_fell_back", "qkd_resumed", "root_relayed", "root_qber_raised"),
+    *("qkd_fell_back", "qkd_resumed", "root_relayed", "root_qber_raised", DETAIL_PART),
     *("forget_token", "expire_session", "forget_session", "expire_sae_key", "forget_sae_key"),
     *("expire_import", "rotate", "postpone_after_gap"),
 }

@@ -24,7 +24,8 @@ from qkms_node.audit.segments import lines_after, segments
 from qkms_node.audit.spool import Spool
 from qkms_node.cli.archive_audit import run
 from qkms_node.config.sections import AuditSection
-from qkms_node.service.audit.reader import Filter, call_page
+from qkms_node.service.audit.filters import Filter
+from qkms_node.service.audit.reader import call_page
 from qkms_node.service.audit.retention import Retention
 from qkms_node.service.audit.verifier import verify_calls
 

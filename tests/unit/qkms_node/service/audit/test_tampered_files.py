@@ -14,7 +14,8 @@ from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.audit.segments import LINE_BYTES, lines_after, segments
 from qkms_node.audit.spool import STEM, Spool
 from qkms_node.ledger.access import audit
-from qkms_node.service.audit.reader import Filter, Page, Window, call_page, mutation_page
+from qkms_node.service.audit.filters import Filter
+from qkms_node.service.audit.reader import Page, Window, call_page, mutation_page
 from qkms_node.service.audit.verifier import Verdict, verify_calls, verify_mutations
 
 START = Head(0, calls_genesis("c", "node-1"))
