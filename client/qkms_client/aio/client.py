@@ -25,6 +25,7 @@ from qkms_client.aio.signing import AsyncSigningCalls
 from qkms_client.aio.sites import AsyncSiteCalls
 from qkms_client.aio.tenants import AsyncTenantCalls
 from qkms_client.aio.tokens import AsyncTokenCalls
+from qkms_client.aio.usage import AsyncUsageCalls
 from qkms_client.profile import load_profile
 from qkms_client.types.arguments import checked_calls
 
@@ -50,6 +51,7 @@ class AsyncClient(
     AsyncIssuerCalls,
     AsyncCertificateCalls,
     AsyncAuditCalls,
+    AsyncUsageCalls,
     AsyncRestoreCalls,
     AsyncRootCalls,
 ):

@@ -26,6 +26,7 @@ from qkms_client.sync.signing import SigningCalls
 from qkms_client.sync.sites import SiteCalls
 from qkms_client.sync.tenants import TenantCalls
 from qkms_client.sync.tokens import TokenCalls
+from qkms_client.sync.usage import UsageCalls
 from qkms_client.types.arguments import checked_calls
 
 
@@ -50,6 +51,7 @@ class Client(
     IssuerCalls,
     CertificateCalls,
     AuditCalls,
+    UsageCalls,
     RestoreCalls,
     RootCalls,
 ):

@@ -49,7 +49,8 @@ class Refusals:
             self._end_ms = record["time_ms"] + PERIOD_MS
         principal = record["principal"]
         credential = record.get("credential", "") if principal else ""  # anybody can make up a token
-        caller = principal, credential if record["code"] == "UNAUTHENTICATED" else ""
+        is_unidentified = record["code"] == "PERMISSION_DENIED" and not record.get("decisions")
+        caller = principal, credential if is_unidentified else ""
         if caller not in self._of_caller and len(self._of_caller) >= MOST:
             principal, credential = caller = OTHERS, ""
         self._of_caller[caller] += 1

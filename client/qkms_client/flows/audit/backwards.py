@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from qkms.v1 import audit_pb2 as pb
-from qkms_client.flows.audit.queries import audit_page
+from qkms_client.flows.audit.queries import Undecided, audit_page
 from qkms_client.transport.calls.call import SharedState
 from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditChain, AuditRecord
@@ -32,6 +32,7 @@ class BackwardScan:
     timeout: float | None
     high: int
     low: int = 0
+    undecided: Undecided | None = None
     _oldest: int = 0
     _range: int = 0
 
@@ -94,7 +95,7 @@ class BackwardScan:
     def _fetch(self, wanted: pb.AuditFilter, after: int, size: int) -> Flow[tuple[list[AuditRecord], str]]:
         token = str(after) if after and after >= self._oldest else ""
         records, token, _ = yield from audit_page(
-            self.shared, self.chain, wanted, self.node, token, size, self.timeout
+            self.shared, self.chain, wanted, self.node, token, size, self.timeout, self.undecided
         )
         return records, token
 

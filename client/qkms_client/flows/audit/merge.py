@@ -45,7 +45,7 @@ class AuditMerge:
         """Moves the record whose turn it is to `found`, if one is left."""
         if not self._next:
             return
-        node = min(self._next, key=self._rank)
+        node = min(self._next, key=self._rank) if len(self._next) > 1 else next(iter(self._next))
         record = self._next.pop(node)
         self.found.append((node, record))
         if self._chain is AuditChain.MUTATIONS:

@@ -1,12 +1,16 @@
 """Audit: queries and verification at a node, heads, and anchors."""
 
+from collections.abc import Iterator
+from dataclasses import dataclass
 from datetime import datetime
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from qkms.v1 import audit_pb2 as pb
 from qkms_client.codec import decode_access as decode
+from qkms_client.codec.mapping import time as decode_time
 from qkms_client.consistency import Consistency
+from qkms_client.errors import UpgradeRequired
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow
 from qkms_client.types import access as t
@@ -23,10 +27,11 @@ def audit_filter(
     start_time: datetime | None,
     end_time: datetime | None,
     metadata: str = "",
+    credential: str = "",
 ) -> pb.AuditFilter:
     """Converts a filter to a message.
 
-    A bare id becomes a pattern that matches too many resources, so pass the node's records through `concerns`.
+    A bare id becomes a pattern that matches too many resources, so pass the matches through `keep_concerned`.
     """
     return pb.AuditFilter(
         principal=principal,
@@ -37,17 +42,62 @@ def audit_filter(
         start_time=_timestamp(start_time),
         end_time=_timestamp(end_time),
         metadata=metadata,
+        credential=credential,
     )
 
 
-def concerns(record: t.AuditRecord, resource: str) -> bool:
-    """Whether a record that a node has selected belongs to the result.
+def keep_concerned(records: list[t.AuditRecord], resource: str) -> list[t.AuditRecord]:
+    """Returns those of a node's matches that belong to the result.
 
     A bare id, such as `payments`, stands for the resources of that name in any collection, and for their parts.
     """
-    if record.damage:
-        return True
-    return not _is_id(resource) or record.resource.split("/")[1:2] == [resource]
+    if not _is_id(resource):
+        return records
+    return [
+        each
+        for each in records
+        if each.damage or any(name.split("/")[1:2] == [resource] for name in (each.resource, *each.versions))
+    ]
+
+
+@dataclass
+class Undecided:
+    """Collects what a node's pages say about records that cannot tell whether they match a filter."""
+
+    earlier_release: datetime | None = None
+    counted: datetime | None = None
+    lacks_versions: bool = False
+
+    def note(self, wanted: pb.AuditFilter, response: pb.QueryAuditResponse) -> None:
+        """Takes note of a page. Raises UpgradeRequired if the node has ignored a part of the filter."""
+        if not response.HasField("undecided"):
+            if wanted.credential:
+                node = response.header.node_id
+                raise UpgradeRequired(f"{node} runs a release before 0.13.0, which cannot search for a credential")
+            self.lacks_versions |= "/versions/" in wanted.resource
+        times = response.undecided
+        self.earlier_release = _pick_later(self.earlier_release, decode_time(times.earlier_release_time))
+        self.counted = _pick_later(self.counted, decode_time(times.counted_time))
+
+    def describe(self, node: str) -> Iterator[str]:
+        """Yields a sentence for each kind of such records."""
+        advice = "search for the key or the principal instead"
+        if self.lacks_versions:
+            yield f"{node} runs a release before 0.13.0, whose calls name no version; {advice}"
+        if self.earlier_release:
+            yield (
+                f"{node} has calls up to {self.earlier_release.isoformat(timespec='seconds')} that may match, but "
+                f"a release before 0.13.0 recorded them without a version or a certificate; {advice}"
+            )
+        if self.counted:
+            yield (
+                f"{node} has refusals up to {self.counted.isoformat(timespec='seconds')} that may match, but it "
+                "only counted them; search for the principal instead"
+            )
+
+
+def _pick_later(*times: datetime | None) -> datetime | None:
+    return max(filter(None, times), default=None)
 
 
 def audit_page(
@@ -58,16 +108,19 @@ def audit_page(
     page_token: str,
     page_size: int,
     timeout: float | None,
+    undecided: Undecided | None = None,
 ) -> Flow[tuple[list[t.AuditRecord], str, str]]:
     """Returns one page of QueryAudit, the token of the next page (empty after the last), and the node that
     responded.
 
     Each node numbers its own calls, so the next page must come from the same node.
     """
-    request = pb.QueryAuditRequest(filter=wanted, page_size=page_size, page_token=page_token)
+    request = pb.QueryAuditRequest(filter=wanted, page_size=page_size, page_token=page_token, lines_only=True)
     request.chain = chain.value  # type: ignore[assignment]
     response = yield from call(shared, request, pb.QueryAuditResponse, timeout=timeout, only=node)
-    records = [decode.audit_record(each) for each in response.records]
+    if undecided is not None and chain is t.AuditChain.CALLS:
+        undecided.note(wanted, response)
+    records = list(map(decode.audit_record, response.records))
     return records, response.next_page_token, response.header.node_id
 
 

@@ -16,6 +16,7 @@ _COLLECTIONS = (
     *("nodes", "members", "rootEpochs", "auditKeys", "saeKeys", "saePairs", "links", "clock", "topology"),
 )
 _USUAL_RESOURCE = re.compile(rf"\*.*|[^/]*|({'|'.join(_COLLECTIONS)})/.*[^/]")
+_USUAL_CREDENTIAL = re.compile(r"|\*.*|[0-9A-Fa-f:]{16,}|certificates/[0-9A-F*]+|(tokens|accessKeys|psks)/.+")
 _USUAL_PRINCIPAL = re.compile(r"|cluster|clock|\*\S*|spiffe://(\S*\*|[a-z0-9.*_-]+/\S*[^/\s])")
 
 
@@ -42,7 +43,15 @@ def spell_resource(resource: str) -> str:
 
 
 def explain_no_match(
-    chain: AuditChain, *, principal: str, method: str, resource: str, code: str, request_id: str, metadata: str
+    chain: AuditChain,
+    *,
+    principal: str,
+    method: str,
+    resource: str,
+    code: str,
+    request_id: str,
+    metadata: str,
+    credential: str = "",
 ) -> Iterator[str]:
     """Yields a hint for each filter that may be the reason why a search has found nothing."""
     is_of_calls = chain is AuditChain.CALLS
@@ -61,6 +70,8 @@ def explain_no_match(
             yield f"the code {code!r} is unknown; docs/reference/errors.md lists the codes"
     if re.search(r"[A-Z{:\s]|^[0-9a-f]{32}$", request_id):
         yield f"the request id {request_id!r} must match exactly; a UUID is in lower case, with hyphens"
+    if not _USUAL_CREDENTIAL.fullmatch(credential):
+        yield f"the credential {credential!r} must be a serial number, a token's id, or a name such as tokens/ID"
     if metadata and not is_of_calls:
         yield "mutations have no metadata; search the calls"
     elif metadata and not {"=", "*"} & set(metadata):

@@ -22,7 +22,6 @@ class UsageHandlers(Handlers):
 
     SERVICE = "AuditService"
     ADMINISTERS = True
-    AT_WITNESS = True
 
     def __init__(self, usage: Usage, headers: Headers) -> None:
         self._usage = usage

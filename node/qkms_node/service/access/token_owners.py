@@ -42,9 +42,8 @@ class TokenOwners:
             self._read = state.audit_length
             for line in islice(reversed(state.audit), unread):
                 if b'"method":"create_token"' in line and (fields := fields_of(line))["method"] == "create_token":
-                    known[fields["resource"].removeprefix("tokens/")] = fields.get("detail", {}).get(
-                        "principal", ""
-                    )
+                    name = fields["resource"].removeprefix("tokens/")
+                    known[name] = fields.get("detail", {}).get("principal", "")
             if len(known) > len(state.tokens) + 2 * MAX_ENDED:
                 for name in [name for name in known if name not in state.tokens][:-MAX_ENDED]:
                     del known[name]

@@ -104,7 +104,7 @@ class Filter:
         if not fields.credential:
             is_earlier_call = fields.versions is None and (fields.decisions or fields.listener)
             is_of_certificates = not pattern.startswith(("tokens/", "accessKeys/", "psks/"))
-            was_refused = fields.code == "UNAUTHENTICATED"
+            was_refused = not fields.principal
             return None if fields.count or (is_earlier_call and (is_of_certificates or was_refused)) else False
         if "/" in pattern or "*" in pattern:
             return matches(pattern, fields.credential)

@@ -50,7 +50,7 @@ class Usage:
     async def page(
         self, principal: str, wanted: Wanted, after: Position | None, limit: int
     ) -> tuple[list[Row], Coverage]:
-        """Returns the next `limit` rows of the keys whose usage the principal may see. Fewer rows end the list."""
+        """Returns the next `limit` rows that the principal may see. Fewer rows end the list."""
         self._guard.require(principal, ACTION, wanted.key_id)
         with self._store.view() as state:
             if wanted.version and wanted.key_id in state.keys:

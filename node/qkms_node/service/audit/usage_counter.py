@@ -147,7 +147,7 @@ class UsageCounter:
 
     def _count_log(self, progress: Progress | None, end: Head) -> Progress:
         """Counts the next records of the log, at most up to `end`."""
-        head = progress and progress.counted
+        head = progress.counted if progress else None
         reading = _Reading(Tally(end, end), head)
         number = head.length if head else 0
         last = number + STEP_RECORDS
@@ -206,7 +206,7 @@ class _Reading:
 def _list_rows(tally: Tally) -> Iterator[Row]:
     """Leaves out denied calls, so that nobody can add rows for a key that is not theirs to use."""
     for (versions, principal, method, code), (first_ms, last_ms, calls) in tally.counts.items():
-        if code in ("PERMISSION_DENIED", "UNAUTHENTICATED"):
+        if code == "PERMISSION_DENIED":
             continue
         for name in versions:
             key_id, _, number = name.removeprefix("keys/").rpartition("/versions/")

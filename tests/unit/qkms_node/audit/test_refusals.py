@@ -55,3 +55,19 @@ def test_a_period_ends_when_the_clock_is_set_back() -> None:
     for _ in range(ONE_BY_ONE + 1):
         refusals.counts(record(100 * PERIOD_MS))
     assert refusals.due(PERIOD_MS) == [record(PERIOD_MS) | {"count": 1}]
+
+
+def test_a_revoked_credential_and_its_principal_do_not_hide_each_other() -> None:
+    refusals = Refusals()
+    thief = {"time_ms": 1, "principal": "shop", "method": "m", "code": "PERMISSION_DENIED", "credential": "stolen"}
+    assert [refusals.counts(thief) for _ in range(ONE_BY_ONE + 2)].count(True) == 2
+    assert not refusals.counts(thief | {"code": "KEY_NOT_FOUND", "credential": "new"})
+    assert refusals.due(1, at_once=True) == [thief | {"count": 2}]
+
+
+def test_invented_tokens_share_one_allowance() -> None:
+    refusals = Refusals()
+    refusal = {"time_ms": 1, "principal": "", "method": "m", "code": "PERMISSION_DENIED"}
+    for number in range(ONE_BY_ONE + 5):
+        refusals.counts(refusal | {"credential": f"tokens/{number}"})
+    assert refusals.due(1, at_once=True) == [refusal | {"count": 5}]

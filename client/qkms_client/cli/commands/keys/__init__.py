@@ -4,8 +4,9 @@ from qkms_client.cli.commands.keys.import_export import IMPORT_EXPORT
 from qkms_client.cli.commands.keys.lifecycle import LIFECYCLE
 from qkms_client.cli.commands.keys.manage import keys
 from qkms_client.cli.commands.keys.retire import retire
+from qkms_client.cli.commands.keys.usage import usage
 
 __all__ = ["keys"]
 
-for command in (*LIFECYCLE, *IMPORT_EXPORT, retire):
+for command in (*LIFECYCLE, *IMPORT_EXPORT, retire, usage):
     keys.add_command(command)

@@ -7,6 +7,7 @@ from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import audit
 from qkms_node.ledger.access.records import AnchorRecord
+from qkms_node.ledger.members.cluster_version import RELEASE_0_13
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
@@ -98,3 +99,15 @@ def test_anchors_only_move_forward_and_require_a_registered_key() -> None:
     assert last is not None
     assert last.length == 3 + audit.ANCHORS_KEPT
     assert audit.last_anchor(world.state, "k2") is None
+
+
+def test_large_records_shorten_the_window(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit, "HISTORY_BYTES", 100_000)
+    monkeypatch.setattr(audit, "SHORTEST_HISTORY", 2)
+    world = seeded()
+    world.do(c.RaiseVersion(RELEASE_0_13))
+    for number in range(9):
+        world.do(c.CreatePolicy(request(), f"p{number}", "d" * 30_000, ()))
+    state = world.state
+    assert len(state.audit) == 3
+    assert check_chain(Head(state.audit_length - 3, state.audit_base), state.audit).digest == state.audit_head

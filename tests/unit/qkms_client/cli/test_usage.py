@@ -1,0 +1,105 @@
+"""`keys usage`, `audit busiest`, and the audit's view of changes, against a real node."""
+
+import json
+from datetime import timedelta
+
+import pytest
+
+from one_node.operator_commands import qkms as qkms
+from one_node.operator_commands import server as server
+from qkms_client import AuditChain, Client, Rule
+from qkms_client.cli import audit_printing
+from qkms_client.flows.audit import usage as flows
+from qkms_node.ledger.access import audit_detail
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def admin(server):
+    with Client(server.profile("operator")) as client:
+        yield client
+
+
+@pytest.fixture
+def used(server, admin):
+    """The service `shop` has encrypted with both versions of `pay`, and decrypted twice with the first."""
+    with Client(server.profile("shop")) as shop:
+        admin.create_key("pay")
+        old = shop.encrypt("pay", b"data").ciphertext
+        admin.rotate_key("pay")
+        shop.encrypt("pay", b"data")
+        for _ in range(2):
+            shop.decrypt("pay", old)
+    admin.create_key("idle")
+
+
+def list_rows(result):
+    return [line.split()[:6] for line in result.stdout.splitlines()[1:]]
+
+
+def test_usage_of_a_version_of_a_principal_and_of_a_prefix(qkms, used):
+    result = qkms("keys", "usage", "pay", "1")
+    [decrypt, encrypt] = list_rows(result)
+    assert decrypt[2].endswith("/shop")
+    assert decrypt[3:] == ["CryptoService/Decrypt", "2", "0"]
+    assert encrypt[:2] == ["pay", "1"]
+    assert "qkms: counted since 20" in result.stderr
+    assert len(list_rows(qkms("keys", "usage", "--principal", "*/shop"))) == 3
+    assert list_rows(qkms("keys", "usage", "--prefix", "i")) == []
+    found = json.loads(qkms("keys", "usage", "idle", "--json").stdout)
+    assert found["uses"] == []
+    assert found["coverage"]["complete_since"] == found["coverage"]["members"][0]["since"]
+
+
+def test_a_mistake_does_not_look_unused(qkms, used):
+    assert "there is no key keys/pya" in qkms("keys", "usage", "pya", code=3).stderr
+    assert "there is no key version" in qkms("keys", "usage", "pay", "3", code=3).stderr
+    assert "must match a whole name" in qkms("keys", "usage", "--principal", "shop").stderr
+    assert "stopped at --limit 2" in qkms("keys", "usage", "--limit", "2").stderr
+
+
+def test_pages_add_up(admin, used, monkeypatch):
+    whole = admin.key_usage().uses
+    monkeypatch.setattr(flows, "_PAGE", 1)
+    assert admin.key_usage().uses == whole
+    assert admin.last_uses(["idle", "pay"]).times == {"idle": None, "pay": max(each.last_time for each in whole)}
+    assert admin.key_usage(since=whole[0].last_time + timedelta(hours=1)).uses == ()
+
+
+@pytest.mark.parametrize("command", ["retire", "destroy"])
+def test_retire_and_destroy_name_recent_callers(qkms, used, command):
+    assert "/shop CryptoService/Decrypt, last at 20" in qkms("keys", command, "pay", "1").stderr
+    qkms("keys", "rotate", "idle")
+    assert "no call has used version 1 since 20" in qkms("keys", command, "idle", "1").stderr
+
+
+def test_the_busiest_principal(qkms, used):
+    [[principal, *rest]] = list_rows(qkms("audit", "busiest", "--method", "decrypt"))
+    assert principal.endswith("/shop")
+    assert rest == ["CryptoService/Decrypt", "2", "0"]
+
+
+def test_the_table_shows_what_changed(qkms, admin):
+    admin.create_key("pay", exportable=True)
+    admin.update_key("pay", labels={"owner": "x"})
+    created, updated = qkms("audit", "query", "mutations", "--resource", "pay").stdout.splitlines()[1:]
+    assert "exportable=true" in created
+    assert updated.endswith('labels={"owner":"x"}')
+
+
+def test_a_long_table_has_one_heading_and_every_record(qkms, used, monkeypatch):
+    monkeypatch.setattr(audit_printing, "ROWS_AT_ONCE", 2)
+    lines = qkms("audit", "query", "calls", "--method", "CryptoService/*").stdout.splitlines()
+    assert ["NUMBER" in line for line in lines] == [True, False, False, False, False]
+
+
+@pytest.mark.parametrize("rule_count", [2, 64])
+def test_a_large_policy_has_all_its_rules(qkms, admin, rule_count, tmp_path):
+    keys = [tuple(f"{rule}-{number}-{'k' * 200}" for number in range(32)) for rule in range(rule_count)]
+    admin.create_policy("large", [Rule(("keys.get",), each) for each in keys])
+    record, *parts = admin.search_audit(AuditChain.MUTATIONS, resource="policies/large").records
+    detail = json.loads("".join(each.detail["text"] for each in parts)) if parts else record.detail
+    assert [tuple(rule["keys"]) for rule in detail["rules"]] == keys
+    assert max(len(each.line) for each in (record, *parts)) < audit_detail.MAX_BYTES + 8 * 1024
+    qkms("audit", "verify")
