@@ -76,9 +76,9 @@ async def test_a_time_is_found_without_reading_the_rest(long_log, monkeypatch):
     asked = []
     page = audit_backwards.audit_page
 
-    def count(rules, chain, wanted, node, token, size, timeout):
+    def count(rules, chain, wanted, node, token, size, *others):
         asked.extend([int(token or 0)] if size > 1 else [])
-        return page(rules, chain, wanted, node, token, size, timeout)
+        return page(rules, chain, wanted, node, token, size, *others)
 
     monkeypatch.setattr(audit_backwards, "audit_page", count)
     start = BEGIN + timedelta(minutes=4_000)

@@ -7,6 +7,7 @@ import pytest
 from click import testing
 
 from one_node.local_node import local_node
+from qkms_client import AsyncClient
 from qkms_client.cli.main import main
 from qkms_dev.cluster.waits import NotYet, wait_for
 from runbooks.walkthrough import read_blocks, require_shown, split_commands
@@ -51,7 +52,9 @@ async def test_a_key_is_created_rotated_retired_and_imported(tmp_path, monkeypat
         for heading in SECTIONS:
             lines = split_commands("".join(read_blocks(PAGE, heading)))
             if heading == "Rotate a key":
+                async with AsyncClient(node.profile()) as service:
+                    await service.decrypt("payroll", await service.encrypt("payroll", b"a salary"))
                 lines += split_commands(*read_blocks(PAGE, "Rotate a key automatically"))
             if heading == "Retire a version":
-                lines.append(f"{lines[0]} --quiet 1s")  # in place of a day
+                lines.append(f"{lines[-1]} --quiet 1s")  # in place of a day
             require_shown(PAGE, heading, "".join([await asyncio.to_thread(type_line, line) for line in lines]))
