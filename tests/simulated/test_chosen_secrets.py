@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from protocols.vault_backups import encode, make_content, text
+from qkms_chaos.simulation.cluster.checks import eavesdropper
 from qkms_chaos.simulation.cluster.checks.dictionary import DICTIONARY
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade, RootPolicy, errors
@@ -90,6 +91,7 @@ async def test_versions_move_only_to_roots_that_are_as_strong(sim):
 @pytest.fixture
 def upgrade(monkeypatch):
     """Stores imports without a salt, as release 0.4.0 did, until the returned function is called."""
+    monkeypatch.setattr(eavesdropper, "confirm_guess", lambda *_: "")  # it has seen the unsalted check values
     with monkeypatch.context() as patch:
         patch.setattr(version_factory, "choose_salt", lambda _state, _roots, material, *_: material.salt)
         patch.setattr(Salter, "step", lambda _: asyncio.sleep(0))

@@ -17,7 +17,6 @@ from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import Client, Rule, errors
 from qkms_dev.cluster.layout import Layout
 from qkms_dev.cluster.network import Network
-from qkms_node.ledger.members.cluster_version import INTEGRATIONS
 
 SERVICE = "payments"
 """The service on whose behalf clients of other protocols call."""
@@ -86,9 +85,7 @@ def write_endpoints_file(
 
 
 def _admit_kmip_client(operator: Client) -> Identity:
-    """Gives KMIP clients their own objects, and returns one. Nodes of an older release have no such rules."""
-    if operator.status().cluster_version < INTEGRATIONS:
-        return Identity("service", SERVICE)
+    """Gives KMIP clients their own objects, and returns one."""
     with suppress(errors.PolicyExists):
         operator.create_policy("dev-kmip", [Rule(("keys.*", "crypto.*"), (f"{OBJECT_PREFIX}*",), own_keys=True)])
     with suppress(errors.RoleExists):

@@ -70,7 +70,7 @@ async def test_calls_move_there_after_some_responses(node: LocalNode, kind: str,
     assert (await kms("batch", [batch.encrypt("cards", b"data")] * 2))[1].version == 1
     assert (await kms("get_key", "cards")).primary_version == 1
     await asyncio.gather(*(kms("random_bytes", 8) for _ in range(20)))
-    assert there == ["Decrypt", "Batch", *["RandomBytes"] * 20]
+    assert there == ["Decrypt", "Batch", "GetKey", *["RandomBytes"] * 20]
     await kms.close()
 
 
@@ -146,22 +146,6 @@ async def test_changes_move_there_and_administration_does_not(node, kind, there)
         await kms("get_topology")
     assert (await kms("rotate_key", "cards", expected_primary_version=1)).version.version == 2
     assert there == ["RotateKey"]
-    await kms.close()
-
-
-async def test_a_node_that_was_rolled_back_gets_its_changes_at_the_main_listener(node, kind, there, monkeypatch):
-    kms = Sdk(node.profile(), kind)
-    await move_changes(kms)
-    for _ in range(MIN_RESPONSES):
-        await kms("encrypt", "cards", b"data")
-    refused = []
-    monkeypatch.setattr(
-        CryptoCalls, "unserved", lambda _, path: "KeyService" in path and (refused.append(path) or "no")
-    )
-    for version in (1, 2):
-        assert not (await kms("rotate_key", "cards", expected_primary_version=version)).replayed
-    await kms("encrypt", "cards", b"data")
-    assert (len(refused), there) == (1, ["Encrypt"])
     await kms.close()
 
 

@@ -62,9 +62,9 @@ async def connect(tmp_path, kind, monkeypatch):
             main, crypto = (server.sockets[0].getsockname()[1] for server in servers)
             take = sender.Sender._take_offer  # a real balancer has the node's port numbers, on another host
 
-            def take_forwarded(client, record, service, event, weight):
+            def take_forwarded(client, record, event, weight):
                 trailers = dict(iter(event.trailers)) | {CRYPTO_PORT: str(crypto)}
-                return take(client, record, service, replace(event, trailers=trailers.items()), weight)
+                return take(client, record, replace(event, trailers=trailers.items()), weight)
 
             monkeypatch.setattr(sender.Sender, "_take_offer", take_forwarded)
             kms = Sdk(replace(node.profile(), endpoints={"node-1": f"{HOST}:{main}"}, pin_endpoints=True), kind)

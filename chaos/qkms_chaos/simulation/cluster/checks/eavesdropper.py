@@ -45,7 +45,6 @@ from qkms_node.ledger.commands import (
     WrappedSecret,
 )
 from qkms_node.ledger.keys.discarding import original_id
-from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
@@ -83,7 +82,6 @@ class Eavesdropper:
         self._wrapped_secrets: list[tuple[str, WrappedSecret]] = []  # with their sets; also refused ones
         self._secrets: dict[str, bytes] = {"": b""}  # by set; the first stands for none
         self._admitted: set[bytes] = set()  # the commitments of roots that a status has warned of
-        self._unsalted: set[tuple[str, int]] = set()  # versions from before the cluster had salts
         self._imported_under_qkd: set[bytes] = set()  # check values
         self._segments = CopiedSegments(cluster.runtime)
         cluster.network.taps.append(self._record)
@@ -123,7 +121,7 @@ class Eavesdropper:
         }
         for (key_id, number, _), version in imported.items():
             self._cluster.runtime.reach("an eavesdropper guesses imported material")
-            if (key_id, number) not in self._unsalted and (way := confirm_guess(key_id, version, self._has_seen)):
+            if way := confirm_guess(key_id, version, self._has_seen):
                 deed = f"an eavesdropper guesses keys/{key_id}/versions/{number} from {way}"
                 self._cluster.runtime.breach("no-guess-confirmed", deed)
 
@@ -250,8 +248,6 @@ class Eavesdropper:
         if not isinstance(command, ImportVersion | ImportKey):
             return
         for new in (command.new,) if isinstance(command, ImportVersion) else command.versions:
-            if cluster_version(state) < RELEASE_0_5:
-                self._unsalted.add((command.key_id, new.version))
             if outcome.changed and state.active_root().grade is Grade.QKD_PQC:
                 self._imported_under_qkd.add(new.check_value)
 

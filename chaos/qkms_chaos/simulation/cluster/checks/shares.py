@@ -11,7 +11,6 @@ from qkms_chaos.simulation.cluster.configuration import CLUSTER_ID
 from qkms_client.flows.recovery.roots import _unwrap_root
 from qkms_client.formats.backup_file import join_share_texts
 from qkms_node.ledger.commands import AnyCommand, Outcome
-from qkms_node.ledger.members.cluster_version import RELEASE_0_8, cluster_version
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.backup import IN_USE, Backup
@@ -57,8 +56,6 @@ class Shares:
             if root.state not in IN_USE or root.recovery_sealed == self._opened.get(place, b""):
                 continue
             self._opened[place] = root.recovery_sealed
-            if not root.recovery_sealed and cluster_version(state) < RELEASE_0_8:
-                continue
             envelope = pb.RecoverableRoot(epoch=root.epoch, sealed=root.recovery_sealed)
             try:
                 _unwrap_root(envelope, CLUSTER_ID, join_share_texts(self._held[present]))
