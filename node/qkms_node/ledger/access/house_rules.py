@@ -11,12 +11,13 @@ data may depend on that. `list_broken_rules` tells which rules such a key breaks
 from msgspec.structs import replace
 
 from qkms.durations import describe_duration
-from qkms.key_ids import tenant_of
+from qkms.key_ids import is_object_id, tenant_of
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import TenantRecord
 from qkms_node.ledger.keys.protection import Rotation, derive_rotation
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.keys.rules import with_changes
+from qkms_node.ledger.kmip.labels import OWNED
 from qkms_node.ledger.state import Refusal, State
 
 
@@ -53,7 +54,7 @@ def list_broken_rules(state: State, key: KeyRecord) -> list[str]:
     if tenant is None or key.delete_ms:
         return []
     broken = [f"lacks the label {name}" for name in _list_missing(tenant, key.labels)]
-    period_ms = key.rotation_period_ms if derive_rotation(key) is Rotation.FREE else 0
+    period_ms = _find_period(key)
     if not _allows_period(tenant, period_ms):
         broken.append(f"rotates only every {_in_words(period_ms)}" if period_ms else "does not rotate")
     return broken
@@ -77,9 +78,10 @@ def _check_creation(state: State, tenant: TenantRecord, command: c.CreateKey | c
                 "`qkms keys create`, or lift the rule meanwhile with `qkms tenant update`"
             )
         raise _refuse_labels(tenant, command.key_id, missing, advice)
-    if not _allows_period(tenant, creation.rotation_period_ms):
+    period_ms = 0 if _is_object(creation) else creation.rotation_period_ms
+    if not _allows_period(tenant, period_ms):
         advice = "give it a shorter rotation period, or none to get that one"
-        if not creation.rotation_period_ms:
+        if not period_ms:
             why = _explain_no_default(state, command, tenant.max_rotation_period_ms or 0)
             advice = f"{why}; use a name outside the tenant, or lift the rule meanwhile with `qkms tenant update`"
         raise _refuse_period(tenant, command.key_id, advice)
@@ -89,8 +91,8 @@ def _check_change(tenant: TenantRecord, key: KeyRecord, changes: c.KeyChanges) -
     changed = with_changes(key, changes)
     if dropped := [name for name in _list_missing(tenant, changed.labels) if key.labels.get(name)]:
         raise _refuse_labels(tenant, key.key_id, dropped, "change single labels with --add-label")
-    period_ms = changed.rotation_period_ms
-    if period_ms != key.rotation_period_ms and not _allows_period(tenant, period_ms):
+    period_ms = _find_period(changed)
+    if period_ms != _find_period(key) and not _allows_period(tenant, period_ms):
         raise _refuse_period(tenant, key.key_id, "keep its rotation period, or set one within that limit")
 
 
@@ -98,7 +100,7 @@ def _explain_no_default(state: State, command: c.CreateKey | c.ImportKey, period
     """Returns why the cluster must not rotate a new key unasked, or an empty text if it may."""
     creation = command.key if isinstance(command, c.ImportKey) else command
     transit = creation.transit
-    if creation.kmip:
+    if _is_object(creation):
         return "a KMIP object cannot be rotated"
     if creation.algorithm == "SECRET_DATA":
         return "a rotation would replace its secret data by random bytes"
@@ -109,6 +111,16 @@ def _explain_no_default(state: State, command: c.CreateKey | c.ImportKey, period
     if isinstance(command, c.ImportKey) and 0 < command.versions[-1].create_ms <= state.time_ms - period_ms:
         return "its primary version is older than that, and would be replaced at once"
     return ""
+
+
+def _is_object(creation: c.CreateKey) -> bool:
+    """A fitting name and a label also make a key a KMIP object, as in the first releases."""
+    return bool(creation.kmip) or (is_object_id(creation.key_id) and OWNED.items() <= creation.labels.items())
+
+
+def _find_period(key: KeyRecord) -> int:
+    """Returns the key's rotation period, or 0 if the cluster does not follow it."""
+    return key.rotation_period_ms if derive_rotation(key) is Rotation.FREE else 0
 
 
 def _list_missing(tenant: TenantRecord, labels: dict[str, str]) -> list[str]:

@@ -52,6 +52,15 @@ async def test_the_sdk_can_neither_create_nor_change_a_key_against_the_rules(nod
     assert (await kms.create_key("payroll")).rotation_period is None
 
 
+async def test_no_label_turns_a_key_into_a_kmip_object_that_never_rotates(node):
+    await node.admin.create_tenant("pay", max_rotation_period=YEAR)
+    with pytest.raises(errors.InvalidField, match="a KMIP object cannot be rotated"):
+        await node.admin.create_key("pay.kmip-a", labels={"kmip": "object"}, rotation_period=YEAR)
+    await node.admin.create_key("pay.kmip-a")
+    with pytest.raises(errors.InvalidField, match="tenants/pay requires"):
+        await node.admin.update_key("pay.kmip-a", add_labels={"kmip": "object"})
+
+
 async def test_an_older_key_is_listed_stays_usable_and_is_corrected_in_steps(node):
     kms = node.admin
     await kms.create_key("pay.old")
