@@ -56,7 +56,7 @@ def list_facts(key: Key) -> Facts:
     """What there is to say about a key besides its name and labels, by field. Unset fields are left out."""
     facts: dict[str, object] = {
         "algorithm": key.algorithm,
-        "quantum-safe": name_quantum_safety(key),
+        "quantum-safe": (key.primary_grade or key.quantum_safe is False) and name_quantum_safety(key),
         "state": describe_state(key),
         "KMIP state": key.kmip and key.state is KeyState.DISABLED and key.kmip.state.name,
         "primary version": key.primary_version or "none",

@@ -24,7 +24,7 @@ from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import Outcome
 from qkms_node.ledger.keys.versions import SAME_GRACE
-from qkms_node.service.keys.lifecycle import Keys
+from qkms_node.service.keys.lifecycle import KeyFacts, Keys
 from qkms_node.service.keys.watch import Watch
 from qkms_node.service.ledger.freshness import LINEARIZABLE
 
@@ -258,9 +258,14 @@ class KeyHandlers(Handlers):
 
 
 def convert_key(keys: Keys, outcome: Outcome) -> pb.Key:
-    """Converts the key that a mutation returned."""
-    assert outcome.key is not None
-    return messages.key(outcome.key, keys.describe(outcome.key))
+    """Converts the key that a mutation returned.
+
+    A retry must get the same response. So it tells no broken rules, and a primary version only from the outcome.
+    """
+    key, version = outcome.key, outcome.version
+    assert key is not None
+    primary = version if version and version.version == key.primary else None
+    return messages.key(key, KeyFacts(keys.describe(key).first, primary))
 
 
 def convert_version(keys: Keys, key_id: str, outcome: Outcome) -> pb.KeyVersion:

@@ -72,8 +72,10 @@ async def test_an_older_key_is_listed_stays_usable_and_is_corrected_in_steps(nod
     await kms.update_key(key, deletion_protection=True)
     await post(node, "encrypt/pay.old", 200, plaintext="eA==")
     await post(node, "keys/pay.old", 200)
-    assert (await kms.update_key(key, add_labels=OWNER)).broken_rules == ("does not rotate",)
-    assert (await kms.update_key(key, rotation_period=YEAR)).broken_rules == ()
+    await kms.update_key(key, add_labels=OWNER)
+    assert (await kms.get_key(key)).broken_rules == ("does not rotate",)
+    await kms.update_key(key, rotation_period=YEAR)
+    assert (await kms.get_key(key)).broken_rules == ()
 
 
 async def test_vaults_api_gets_the_default_period_and_cannot_leave_it(node):
