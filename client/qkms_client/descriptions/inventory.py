@@ -3,7 +3,7 @@
 import csv
 import io
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 
 from qkms.durations import describe_duration
@@ -57,11 +57,11 @@ def list_cells(key: Key) -> list[object]:
     return [read(key) for read in COLUMNS.values()]
 
 
-def format_csv(keys: Iterable[Key]) -> Iterator[str]:
+def format_csv(keys: Iterable[Key], columns: Mapping[str, Callable[[Key], object]] = COLUMNS) -> Iterator[str]:
     """Yields the headings and then one line for each key, without line ends. Times are in UTC."""
-    yield _join(COLUMNS)
+    yield _join(columns)
     for key in keys:
-        yield _join(_format_cell(column, read(key)) for column, read in COLUMNS.items())
+        yield _join(_format_cell(column, read(key)) for column, read in columns.items())
 
 
 def protect_text(text: str) -> str:

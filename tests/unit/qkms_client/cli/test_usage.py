@@ -1,7 +1,8 @@
 """`keys usage`, `audit busiest`, and the audit's view of changes, against a real node."""
 
 import json
-from datetime import timedelta
+import sys
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -9,7 +10,10 @@ from one_node.operator_commands import qkms as qkms
 from one_node.operator_commands import server as server
 from qkms_client import AuditChain, Client, Rule
 from qkms_client.cli import audit_printing
+from qkms_client.cli.commands.keys.usage import LastUseColumn
+from qkms_client.descriptions.usage import describe_last_use
 from qkms_client.flows.audit import usage as flows
+from qkms_client.types.usage import Coverage, LastUses
 from qkms_node.ledger.access import audit_detail
 
 pytestmark = pytest.mark.slow
@@ -103,3 +107,44 @@ def test_a_large_policy_has_all_its_rules(qkms, admin, rule_count, tmp_path):
     assert [tuple(rule["keys"]) for rule in detail["rules"]] == keys
     assert max(len(each.line) for each in (record, *parts)) < audit_detail.MAX_BYTES + 8 * 1024
     qkms("audit", "verify")
+
+
+def test_keys_list_shows_the_last_use_in_every_format(qkms, used, monkeypatch):
+    monkeypatch.setattr(sys.modules[LastUseColumn.__module__], "KEYS_AT_ONCE", 1)
+    idle, pay = json.loads(qkms("keys", "list", "--last-use", "--json").stdout)
+    assert idle["last_use"] == "never"
+    assert datetime.fromisoformat(pay["last_use"]).year > 2000
+    for flags in ((), ("--csv",)):
+        heading, first, second = qkms("keys", "list", "--last-use", *flags).stdout.splitlines()
+        assert heading.lower().endswith("last use")
+        assert first.endswith("never")
+        assert second.endswith(pay["last_use"])
+
+
+@pytest.mark.parametrize(
+    ("days", "since_days", "text"),
+    [
+        ({"pay": 2}, 1, "2100-01-03 00:00:00"),
+        ({"pay": 2}, 3, "2100-01-03 00:00:00 or later"),
+        ({"pay": 2}, None, "2100-01-03 00:00:00 or later"),
+        ({"pay": None}, 1, "not since 2100-01-02 00:00:00"),
+        ({"pay": None}, None, "unknown"),
+        ({}, 1, "unknown"),
+    ],
+)
+def test_an_unknown_last_use_never_looks_unused(admin, days, since_days, text):
+    def to_time(count):
+        return count and datetime(2100, 1, 1, tzinfo=UTC) + timedelta(days=count)
+
+    uses = LastUses(
+        {key: to_time(count) for key, count in days.items()}, Coverage(to_time(since_days), (), (), {})
+    )
+    admin.create_key("pay")
+    assert describe_last_use(admin.get_key("pay"), uses) == text
+
+
+def test_a_file_that_is_no_certificate_is_refused(qkms, tmp_path):
+    path = tmp_path / "stolen.pem"
+    assert "cannot read" in qkms("audit", "query", "calls", "--credential", str(path), code=2).stderr
+    path.write_text("text")
+    assert "has no certificate" in qkms("audit", "query", "calls", "--credential", str(path), code=2).stderr

@@ -1,6 +1,6 @@
 """Formats keys, versions and events for output. Scripts rely on the tables that a pipe gets, so those stay."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from itertools import chain, islice
 
@@ -10,6 +10,7 @@ from qkms.cli.tables import is_terminal
 from qkms.cli.times import format_for_stdout
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import (
+    plain_fields,
     print_fields,
     print_json,
     print_json_array,
@@ -33,17 +34,27 @@ def show_key(settings: Settings, key: Key) -> None:
         print_table(list(COLUMNS), [list_cells(key)])
 
 
-def show_keys(settings: Settings, keys: Iterable[Key], *, wide: bool = False, as_csv: bool = False) -> None:
-    """Prints keys as JSON, CSV or a table, without holding them all."""
+def show_keys(
+    settings: Settings,
+    keys: Iterable[Key],
+    *,
+    wide: bool = False,
+    as_csv: bool = False,
+    last_use: Callable[[Key], str] | None = None,
+) -> None:
+    """Prints keys as JSON, CSV or a table, without holding them all. `last_use` fills a further column."""
+    added = {"last use": last_use} if last_use else {}
     if settings.json:
-        print_json_array(keys)
+        print_json_array((plain_fields(key) | {"last_use": last_use(key)} for key in keys) if last_use else keys)
     elif as_csv:
         remaining = iter(keys)
         first = list(islice(remaining, 1))  # a refused listing must not look like an empty one
-        for line in format_csv(chain(first, remaining)):
+        for line in format_csv(chain(first, remaining), COLUMNS | added):
             click.echo(line)
     elif wide or not is_terminal():
-        print_long_table(list(COLUMNS), map(list_cells, keys))
+        print_long_table(
+            [*COLUMNS, *added], ((*list_cells(key), *(read(key) for read in added.values())) for key in keys)
+        )
     else:
         columns = (
             "key",
@@ -56,7 +67,8 @@ def show_keys(settings: Settings, keys: Iterable[Key], *, wide: bool = False, as
             "period",
             "quantum-safe",
         )
-        print_table(columns, map(_summarize, keys), optional=("quantum-safe", *columns[3:-1]))
+        rows = ((*_summarize(key), *(read(key) for read in added.values())) for key in keys)
+        print_table((*columns, *added), rows, optional=("quantum-safe", *columns[3:-1]))
 
 
 def _summarize(key: Key) -> tuple[object, ...]:
