@@ -11,8 +11,7 @@ import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
-from itertools import chain, islice
-from tempfile import SpooledTemporaryFile
+from itertools import islice
 from typing import Any, TypeAlias
 
 import click
@@ -20,6 +19,7 @@ import click
 from qkms.cli.colours import Marked, Tone, get_tone, paint, print_painted
 from qkms.cli.tables import (
     UNKNOWN,
+    format_long_table,
     format_table,
     is_terminal,
     list_omitted,
@@ -37,7 +37,6 @@ Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | Non
 
 _OMITTED = frozenset({"header"})
 _BATCH = 100
-_SPOOLED_BYTES = 8 << 20
 
 
 def plain(value: Any) -> Json:
@@ -153,23 +152,10 @@ def print_table(
 
 
 def print_long_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Prints a table of any length like `print_table`.
-
-    The widths of the columns are known only after the last row. For a pipe, a long table waits in a temporary file
-    until then.
-    """
-    if is_terminal():
-        print_table(columns, rows)
-        return
-    widths = [0] * len(columns)
-    with SpooledTemporaryFile(_SPOOLED_BYTES, "w+", encoding="utf-8", newline="\n") as waiting:
-        for cells in chain([[column.upper() for column in columns]], (list(map(_cell, row)) for row in rows)):
-            widths = list(map(max, widths, map(len, cells)))
-            waiting.write("\t".join(cells) + "\n")  # cells have no control characters
-        waiting.seek(0)
-        while batch := list(islice(waiting, _BATCH)):
-            padded = ("  ".join(map(str.ljust, line[:-1].split("\t"), widths)).rstrip() for line in batch)
-            click.echo("\n".join(padded))
+    """Prints a table like `print_table`, but holds only a few rows at a time for a pipe."""
+    cells = ([_mark_cell(*pair) for pair in zip(columns, row, strict=True)] for row in rows)
+    for text in format_long_table([column.upper() for column in columns], cells):
+        print_painted(text)
 
 
 def print_fields(fields: Iterable[tuple[str, object]]) -> None:

@@ -4,8 +4,9 @@ import os
 import re
 import sys
 import textwrap
-from collections.abc import Iterable, Sequence
-from itertools import accumulate
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, chain, islice
+from tempfile import SpooledTemporaryFile
 
 from qkms.cli.colours import get_tone, paint
 
@@ -16,6 +17,7 @@ MIN_WIDTH = 40
 UNKNOWN = "-"
 """A cell without a value."""
 
+_SPOOLED_BYTES = 8 << 20
 _BREAKS = re.compile(r"( +|(?<=,))")
 """Where a value may wrap: at spaces, and after the commas of a list."""
 
@@ -31,6 +33,25 @@ def format_table(lines: Sequence[Sequence[str]], optional: Sequence[str] = ()) -
     omitted = list_omitted(lines, optional)
     kept = [[cell for name, cell in zip(lines[0], line, strict=True) if name not in omitted] for line in lines]
     return _fold(kept, measure_terminal())
+
+
+def format_long_table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[str]:
+    """Yields the text of `format_table` in parts of whole lines. Cells must have no control characters.
+
+    The widths of the columns are known only after the last row. For a pipe, a long table waits in a temporary file
+    until then.
+    """
+    if is_terminal():
+        yield format_table([headings, *rows])
+        return
+    widths = [0] * len(headings)
+    with SpooledTemporaryFile(_SPOOLED_BYTES, "w+", encoding="utf-8", newline="\n") as waiting:
+        for cells in chain([headings], rows):
+            widths = list(map(max, widths, map(len, cells)))
+            waiting.write("\t".join(cells) + "\n")
+        waiting.seek(0)
+        while part := list(islice(waiting, 100)):
+            yield "\n".join("  ".join(map(str.ljust, line[:-1].split("\t"), widths)).rstrip() for line in part)
 
 
 def list_omitted(lines: Sequence[Sequence[str]], optional: Sequence[str]) -> list[str]:

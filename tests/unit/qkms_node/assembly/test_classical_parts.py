@@ -49,7 +49,7 @@ def test_the_hint_names_the_first_classical_keys_and_counts_the_others(init):
     for key_id, algorithm in (algorithms | {"a": "ML_DSA_65", WRAPPING_RSA: "RSA_4096"}).items():
         assert world.do(CreateKey(request(), key_id, algorithm, 0, 0, {}, new(1))).changed
     [hint] = check_classical_parts(init(), (), (), world.state.keys.counts["classical"])
-    assert "the key b; the key c; the key d; 1 more key (see `qkms keys list`)" in hint
+    assert "the key b, the key c, the key d and 1 more key (see `qkms keys list`)" in hint
 
 
 def test_the_default_is_classical_and_a_move_warns(init, tmp_path, monkeypatch):
