@@ -86,8 +86,13 @@ class ScriptedNode(grpc.GenericRpcHandler):
         return [request for path, request in self.calls if path == f"/qkms.v1.{method}"]
 
     def service(self, details: grpc.HandlerCallDetails) -> "grpc.RpcMethodHandler[Message, Message] | None":
-        """The handler of a method, or None (UNIMPLEMENTED) without a script."""
+        """The handler of a method, or None (UNIMPLEMENTED) without a script.
+
+        The SDK calls ListEndpoints by itself, so without a script that is denied, as a policy may do.
+        """
         path = str(details.method)
+        if path == "/qkms.v1.ClusterService/ListEndpoints" and path not in self.scripts:
+            return grpc.unary_unary_rpc_method_handler(_deny)
         if path in self.streams:
             request, streaming = self.streams[path]
             return grpc.unary_stream_rpc_method_handler(
@@ -238,3 +243,7 @@ def name_members(cluster: ScriptedCluster) -> None:
     for name, node in cluster.nodes.items():
         listed = cluster_pb2.ListEndpointsResponse(header=header(node=name), endpoints=members)
         node.on("ClusterService/ListEndpoints", cluster_pb2.ListEndpointsRequest, lambda *_, made=listed: made)
+
+
+async def _deny(_request: bytes, context: Context) -> None:
+    await _end(Refuse("PERMISSION_DENIED", grpc.StatusCode.PERMISSION_DENIED), context)

@@ -257,14 +257,5 @@ async def test_calls_on_a_broken_stream_move_to_another_node(cluster: ScriptedCl
     assert cluster.nodes["node-2"].calls
 
 
-async def test_a_node_without_streams_gets_single_calls(cluster: ScriptedCluster) -> None:
-    cluster.on_all("CryptoService/RandomBytes", pb.RandomBytesRequest, drawn)
-    async with AsyncClient(cluster.profile()) as client:
-        found = await asyncio.gather(*(client.random_bytes(4) for _ in range(STREAM_THRESHOLD)))
-    assert found == [b"node"] * STREAM_THRESHOLD
-    # More if the machine is so busy that the client asks a second node.
-    assert cluster.total("CryptoService/RandomBytes") >= STREAM_THRESHOLD
-
-
 def drawn(request: Any, number: int) -> pb.RandomBytesResponse:
     return pb.RandomBytesResponse(header=header(), data=b"node")

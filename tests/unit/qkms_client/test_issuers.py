@@ -182,7 +182,7 @@ async def test_a_service_cannot_add_an_issuer(payments, name):
 def test_the_command_line_manages_issuers(server, tmp_path, name):
     qkms = Line(server, tmp_path)
     keys = tmp_path / "sa.pub"
-    keys.write_text(to_pem(KEYS["RS256"]), encoding="utf-16")
+    keys.write_text(to_pem(KEYS["RS256"]), encoding="utf-8-sig")
     common = "--url", "joe", "--audience", "qkms", "--principal", "spiffe://qkms.dev/service/{sub}", "--yes"
     made = qkms("issuer", "create", name, *common, "--claim", "sub=a", "--claim", "sub=b=c", "--jwks", str(keys))
     assert "claim sub: a or b=c\n" in made.output

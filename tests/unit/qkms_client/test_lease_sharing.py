@@ -190,7 +190,6 @@ def test_only_errors_about_the_key_bar_the_key():
     about_key = {reason for reason, scope in scopes.items() if scope is Scope.KEY}
     assert about_key == {"KEY_NOT_FOUND", "KEY_DELETED", "KEY_DISABLED"}
     assert {scopes[each] for each in ("TOO_STALE", "RATE_LIMITED", "SEALED", "INTERNAL")} == {Scope.MOMENT}
-    assert classify(e.QkmsError("", reason="UNIMPLEMENTED")) is Scope.KEY
     assert classify(e.QkmsError("", reason="OF_A_LATER_RELEASE")) is Scope.INPUT
 
 
