@@ -21,7 +21,7 @@ from real_clusters import released
 from release_comparison.verdict import Verdict, is_worse, judge
 
 ROWS = {
-    "syncs": (UnevenSyncs, {"service": 20, "changes": 300, "threads": 6, "hvac": 8}),
+    "syncs": (UnevenSyncs, {"service": 20, "changes": 300, "threads": 6, "hurried": 12, "hvac": 8}),
     "distance": (Distance, {"reads": 500, "changes": 200, "scripts": 4, "leases": 3, "watch": 3, "root": 5}),
     "balancer": (Balancer, {"scripts": 6, "service": 3}),
     "nat": (ForgetfulNat, {"service": 8, "threads": 8, "quiet": 8, "worker": 8}),

@@ -13,7 +13,7 @@ import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from threading import Thread
 from uuid import uuid4
@@ -111,6 +111,23 @@ def reads():
 
 def changes():
     asyncio.run(start_calls(lambda kms: kms.create_key(f"key-{uuid4()}"), SIZE))
+
+
+def hurried():
+    """Creates keys, while another part of the program does so with too short a time limit, and is not counted."""
+
+    async def hurry(kms):
+        while True:
+            with suppress(QkmsError):
+                await kms.create_key(f"key-{uuid4()}", timeout=0.3)
+            await asyncio.sleep(0.05)
+
+    async def begin_hurrying(kms):
+        await kms.get_key(KEY)
+        hurrying.extend(asyncio.create_task(hurry(kms)) for _ in range(2))
+
+    hurrying = []
+    asyncio.run(start_calls(lambda kms: kms.create_key(f"key-{uuid4()}"), 5 * SIZE, 1 / 5, begin_hurrying))
 
 
 def threads():
