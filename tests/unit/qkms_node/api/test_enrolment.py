@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import socket
 import ssl
+import time
 import tomllib
 from collections.abc import Iterator
 from contextlib import ExitStack, asynccontextmanager
@@ -31,6 +32,7 @@ from qkms_node.assembly.signers import NodeSigners
 from qkms_node.config.node import load
 from qkms_node.config.sections import SiteLink
 from qkms_node.errors import QkmsError
+from qkms_node.frontends.grpc.server import ENROL_GRACE_S
 from qkms_node.ledger.commands import DeclareTopology
 from qkms_node.ledger.sites.records import DeclarationRecord, LinkRecord, RootPolicy
 from qkms_node.ledger.sites.topology import has_sites
@@ -215,6 +217,19 @@ async def test_a_node_joins_while_others_fill_the_listener(limit, cluster):
         for _ in range(limit):
             held.enter_context(socket.create_connection((host, int(port))))
         assert await cluster.join(cluster.fingerprint, invitation.token)
+
+
+@pytest.mark.slow
+async def test_calls_do_not_queue_for_longer_than_their_connections_last(cluster):
+    """In a burst, living logins would otherwise wait behind those of connections that were evicted."""
+    credentials = grpc.ssl_channel_credentials(cluster.node.authority.certificate_path.read_bytes())
+    with ExitStack() as held:
+        options = [("grpc.use_local_subchannel_pool", 1)]
+        channels = [held.enter_context(grpc.secure_channel(cluster.enrol, credentials, options)) for _ in range(8)]
+        calls = [each.unary_unary("/qkms.v1.EnrolService/Login").future(b"") for each in channels]
+        time.sleep(ENROL_GRACE_S + 1)  # noqa: ASYNC251  The node's event loop is busy for that long.
+        codes = [await asyncio.to_thread(each.code) for each in calls]
+    assert grpc.StatusCode.CANCELLED in codes
 
 
 async def test_unauthenticated_connections_are_limited(limit, cluster: EnrollingCluster) -> None:
