@@ -1,6 +1,7 @@
 """A watch sleeps through the changes that it would not send, and misses none of the others."""
 
 import asyncio
+import time
 
 import pytest
 
@@ -22,7 +23,8 @@ class Rig:
         )
 
     async def sleep(self, principal, key_id, timeout_s=FOREVER_S):
-        task = asyncio.create_task(self.idle.sleep(principal, key_id, self.store.revision, timeout_s))
+        until_s = time.monotonic() + timeout_s
+        task = asyncio.create_task(self.idle.sleep(principal, key_id, self.store.revision, until_s))
         await asyncio.sleep(0)
         return task
 
