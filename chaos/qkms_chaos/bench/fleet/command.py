@@ -15,7 +15,16 @@ from rich.table import Table
 from qkms.cli.parameters import Duration
 from qkms_chaos.bench.fleet.core_shares import MIN_SHARE, CannotLimit, Controller, find_controller
 from qkms_chaos.bench.fleet.nodes import NODES
-from qkms_chaos.bench.fleet.run import DOWN_S, EVENTS, HANG_S, Plan, Recovery, ServicesResult, bench_services
+from qkms_chaos.bench.fleet.run import (
+    DOWN_S,
+    EVENTS,
+    HANG_S,
+    USUAL_EVENTS,
+    Plan,
+    Recovery,
+    ServicesResult,
+    bench_services,
+)
 from qkms_chaos.bench.fleet.services import Workload
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
 
@@ -98,6 +107,9 @@ def bench_services_command(
       restart  all nodes are killed, and start again after 30 s
       hang     all nodes hang for 20 s
 
+    The event `return` runs only on request. It takes four minutes, and measures the nodes' CPU time for one
+    service's return after a restart.
+
     The fleet is well once a node has responded to 99% of the services, and at most 1% of the requests of ten
     seconds have failed. Distrust a run in which the services' own processes lag by a second; the result says so.
 
@@ -111,7 +123,7 @@ def bench_services_command(
     progress = Console(stderr=True, soft_wrap=True, highlight=False)
     try:
         share, controller = _choose_share(core_share, progress)
-        plan = Plan(services, share, events or EVENTS, seconds, timeout, Workload(is_blocking=blocking))
+        plan = Plan(services, share, events or USUAL_EVENTS, seconds, timeout, Workload(is_blocking=blocking))
         with tempfile.TemporaryDirectory(prefix="qkms-bench-") as folder:
             result = bench_services(Path(folder) / "cluster", plan, controller, progress.print)
     except (*FAILURES, CannotLimit) as error:
@@ -181,6 +193,11 @@ def _build_table(result: ServicesResult, timeout_s: float) -> Table:
     if result.bytes_per_service is not None:
         table.add_row("CPU time to start a service", f"{result.connect_ms:,.0f} ms")
         table.add_row("memory for a service", f"{result.bytes_per_service / 1000:,.0f} KB")
+    if result.cores is not None and result.empty_cores is not None:
+        each_ms = (result.cores - result.empty_cores) / services * 60_000
+        table.add_row("CPU time for a service", f"{each_ms:,.1f} ms a minute")
+    if result.return_ms is not None:
+        table.add_row("CPU time for a service's return", f"{result.return_ms:,.0f} ms")
     table.add_row("longest lag of the services", f"{result.lag_s:.1f} s")
     return table
 

@@ -14,10 +14,14 @@ from qkms_chaos.bench.fleet.services import Query, Workload
 from qkms_chaos.bench.measure.machine import cpu_s, describe
 from qkms_dev.cluster.waits import OnProgress
 
-EVENTS = ("start", "steady", "restart", "hang")
+USUAL_EVENTS = ("start", "steady", "restart", "hang")
+EVENTS = (*USUAL_EVENTS, "return")
 DOWN_S = 30.0
 HANG_S = 20.0
 IDLE_S = 15.0
+AFTERMATH_S = 120.0
+"""After a restart, clients go on connecting and measuring for this long."""
+RETURN_STEADY_S = 60.0
 GROWTH_PER_S = 20.0
 """The services that start each second, unless all start at once."""
 COUNT_S = 1.0
@@ -70,6 +74,7 @@ class ServicesResult:
         recoveries: The outcomes of the events `start`, `restart` and `hang`.
         bytes_per_service: The growth of the nodes' memory until the fleet was first well.
         connect_ms: The nodes' CPU time for each service until then, beyond `empty_cores`.
+        return_ms: The same for each service's return after a restart, beyond the steady cost and the nodes' start.
         empty_cores: The nodes' CPU time per second before any service has started.
         idle_cores: The same while the services are connected and watch, but have no users.
         cores: The same in the steady state. The next four figures are of that state too.
@@ -89,6 +94,7 @@ class ServicesResult:
     recoveries: dict[str, Recovery] = field(default_factory=dict)
     bytes_per_service: float | None = None
     connect_ms: float | None = None
+    return_ms: float | None = None
     empty_cores: float | None = None
     idle_cores: float | None = None
     cores: float | None = None
@@ -131,10 +137,12 @@ class _Run:
         self._on_progress = on_progress
         self._query = Query(time.monotonic())
         self._is_well = False
+        self._boot_s = 0.0
 
     def run(self) -> None:
         self._start()
         steps = {"steady": self._measure_steady_cost, "restart": self._restart, "hang": self._hang}
+        steps["return"] = self._measure_return
         chosen = [(event, step) for event, step in steps.items() if event in self._plan.events]
         if "steady" in self._plan.events:
             chosen.append(("idle", self._measure_idle_cost))  # It lets the leases expire, so it comes last.
@@ -153,6 +161,12 @@ class _Run:
         used_s = nodes.read_cpu_s()
         time.sleep(rest_s)
         result.empty_cores = (nodes.read_cpu_s() - used_s) / rest_s
+        if "return" in plan.events:
+            nodes.kill()
+            used_s = nodes.read_cpu_s()
+            nodes.restart()
+            time.sleep(IDLE_S)
+            self._boot_s = nodes.read_cpu_s() - used_s - result.empty_cores * IDLE_S
 
         began, used_s, resident = time.monotonic(), nodes.read_cpu_s(), nodes.read_memory()
         if "start" in plan.events:
@@ -191,6 +205,22 @@ class _Run:
         self._nodes.restart()
         self._fleet.count(self._query)  # Discards the lag that the nodes have caused by loading their code.
         self._await_recovery("restart")
+
+    def _measure_return(self) -> None:
+        """Compares the two minutes after a restart with a steady minute before it."""
+        nodes = self._nodes
+        used_s = nodes.read_cpu_s()
+        seconds = self._follow("before the return", RETURN_STEADY_S).seconds
+        steady_cores = (nodes.read_cpu_s() - used_s) / seconds
+        nodes.kill()
+        self._query = Query(time.monotonic())
+        self._follow("all nodes are down", DOWN_S)
+        used_s = nodes.read_cpu_s()
+        nodes.restart()
+        self._fleet.count(self._query)
+        seconds = self._follow("after the return", AFTERMATH_S).seconds
+        extra_s = nodes.read_cpu_s() - used_s - steady_cores * seconds - self._boot_s
+        self._result.return_ms = extra_s / self._plan.services * 1000
 
     def _hang(self) -> None:
         self._nodes.pause()
