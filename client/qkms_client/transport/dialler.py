@@ -4,6 +4,10 @@ A port gets a channel only after a check has shown that a node serves there (`id
 channel trusts only the certificates of such checks. After a failed connection the node is checked again, because
 it may have a new certificate. A flow holds on to its `Port`. If the node or the credentials change meanwhile, that
 port is no longer the node's, so what the flow has learned is dropped with it.
+
+After a restart, a whole fleet would make that check at once. So when an address listens again after a pause, the
+client resumes: its channel trusts only the certificate of the last check. If any other server is there now, TLS
+fails before anything is sent, and the next attempt makes the full check.
 """
 
 import time
@@ -43,6 +47,7 @@ class Probe:
     timeout: float
     port: Port
     node: str
+    resumes: bool
 
 
 @frozen
@@ -135,18 +140,23 @@ class Dialler(BaseClient, ABC):
         The channel accepts only the member that is expected there. At an address of the profile, it accepts any
         node that was seen at such an address. So a witness that the client has learned cannot take its place.
         """
-        yield from self._check(node, node.main, node.address, timeout)
+        port = node.main
+        resumes = port.was_away and bool(port.certificates) and not port.has_several
+        yield from self._check(node, port, node.address, timeout, resumes=resumes)
         alike = [other for other in self._shared.nodes if other.is_listed] if node.is_listed else [node]
-        trusted = self._credentials.trust([each for other in alike for each in other.main.certificates])
-        return self._create_channel(node.address, trusted, crypto=False)
+        known = port.certificates[-1:] if resumes else [each for one in alike for each in one.main.certificates]
+        node.crypto.may_resume = resumes and node.crypto.tries == 1  # its last try has worked
+        return self._create_channel(node.address, self._credentials.trust(known), crypto=False)
 
-    def _check(self, node: Node, port: Port, address: str, timeout: float) -> Dialling[None]:
+    def _check(
+        self, node: Node, port: Port, address: str, timeout: float, *, resumes: bool = False
+    ) -> Dialling[None]:
         """Learns a port's certificate. Raises NotSent, also if the port is no longer the node's afterwards."""
         begun = time.monotonic()
-        event = yield Probe(address, timeout, port, "" if node.is_listed else node.name)
+        event = yield Probe(address, timeout, port, "" if node.is_listed else node.name, resumes)
         if event.error is not None:
             raise event.error
-        port.check_s = event.time - begun
+        port.check_s = port.check_s if resumes else event.time - begun
         present = self._shared.nodes[node.name]
         if port not in (present.main, present.crypto):
             raise NotSent(f"the profile or the address of {node.name} changed while connecting")

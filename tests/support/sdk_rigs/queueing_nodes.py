@@ -5,7 +5,7 @@ import time
 from collections import defaultdict, deque
 from contextlib import suppress
 
-from qkms.endpoints import hash_endpoints
+from qkms.endpoints import Role, hash_endpoints, hash_roles
 from qkms.v1 import cluster_pb2
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.pki import issue
@@ -72,6 +72,7 @@ class Cluster:
     def __init__(self, size=3, handshake_s=0.002, call_s=0.001):
         self.addresses = {f"west-{number}": f"127.0.0.1:{number}" for number in range(1, size + 1)}
         self.nodes = {name: Node(handshake_s, call_s) for name in self.addresses}
+        self.sites = dict.fromkeys(self.addresses, "west")
         self.channels = []
         self._names = {address: name for name, address in self.addresses.items()}
         self._files = issue(OPERATOR)
@@ -103,8 +104,11 @@ class Cluster:
 
     async def _probe(self, step):
         node = self.nodes[self._names[step.address]]
+        step.port.was_away = not node.is_up
         if not node.is_up:
             raise NotSent("connection refused")
+        if step.resumes:
+            return
         if not await _ends_within(step.timeout, node.enqueue(HANDSHAKE)):
             raise NotSent("timed out")
         step.port.certificates = [step.address]
@@ -124,12 +128,12 @@ class Cluster:
         if not await _ends_within(step.timeout, pass_queues()):
             return Event(time.monotonic(), error=errors.DeadlineExceeded("no response in time"))
         header = {"node_id": channel.name, "revision": 1, "leader_known": True}
-        response = step.method.response(header=header | {"endpoints_hash": hash_endpoints(self.addresses)})
+        roles = {name: Role(False, True, True, site, True) for name, site in self.sites.items()}
+        header |= {"endpoints_hash": hash_endpoints(self.addresses), "roles_hash": hash_roles(roles)}
+        response = step.method.response(header=header)
         if isinstance(response, cluster_pb2.ListEndpointsResponse):
             for name, address in self.addresses.items():
-                response.endpoints.add(
-                    node_id=name, address=address, holds_root=True, joined=True, site="west", site_declared=True
-                )
+                response.endpoints.add(node_id=name, address=address, **roles[name]._asdict())
         return Event(time.monotonic(), response)
 
 

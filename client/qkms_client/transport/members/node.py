@@ -34,6 +34,9 @@ class Port:
         check_s: The time that the last successful check took.
         failure: The error of the last check that has failed.
         is_shared: Whether gRPC has met an unknown server there since the last check, as behind a load balancer.
+        has_several: Whether checks have ever seen different nodes there.
+        was_away: Whether the last check has found nothing that listens there.
+        may_resume: Whether the next try of this crypto port needs no check, because its node has only been away.
         responded_at: The time of the last response over the present channel.
         retry_at: When the port may be tried again, and `tries` how often that has been put off.
     """
@@ -45,6 +48,9 @@ class Port:
     check_s: float = 0.0
     failure: QkmsError | None = None
     is_shared: bool = False
+    has_several: bool = False
+    was_away: bool = False
+    may_resume: bool = False
     in_flight: int = 0
     responded_at: float = NEVER
     retry_at: float = NEVER

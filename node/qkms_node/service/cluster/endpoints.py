@@ -6,7 +6,7 @@ view, even without a quorum: clients keep the one of the highest revision.
 
 from dataclasses import dataclass
 
-from qkms.endpoints import hash_endpoints
+from qkms.endpoints import Role, hash_endpoints, hash_roles
 from qkms_node.access.guard import Guard
 from qkms_node.ledger.members.rules import has_joined
 from qkms_node.ledger.roots.exposure import list_qkd_roots
@@ -39,7 +39,7 @@ class Endpoints:
         self._guard = guard
         self._members = members
         self._store = store
-        self._hash: tuple[object, int] = None, 0
+        self._hashes: tuple[object, tuple[int, int]] = None, (0, 0)
 
     def list_members(self, principal: str) -> list[Endpoint]:
         """Returns every member that is not being removed, by id."""
@@ -75,14 +75,16 @@ class Endpoints:
         with self._store.view() as state:
             return not state.active_epoch or bool(list_qkd_roots(state))
 
-    def get_hash(self) -> int:
-        """The value of `ResponseHeader.endpoints_hash`."""
+    def get_hashes(self) -> tuple[int, int]:
+        """The values of `endpoints_hash` and `roles_hash` in a `ResponseHeader`."""
         with self._store.view() as state:
-            mark = state.total, state.members.changes
-            if mark != self._hash[0]:
-                addresses = {node: record.rpc_address for node, record in self._members.of(state).items()}
-                self._hash = mark, hash_endpoints(addresses)
-            return self._hash[1]
+            tables = state.members, state.roots, state.nodes, state.attachments, state.declarations
+            mark = state.total, state.active_epoch, *(table.changes for table in tables)
+        if mark != self._hashes[0]:
+            members = self._list()
+            roles = {m.node_id: Role(m.witness, m.holds_root, m.joined, m.site, m.site_declared) for m in members}
+            self._hashes = mark, (hash_endpoints({m.node_id: m.address for m in members}), hash_roles(roles))
+        return self._hashes[1]
 
 
 def _get_site(topology: Topology, node: str) -> str:

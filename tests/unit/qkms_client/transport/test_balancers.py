@@ -16,6 +16,7 @@ from qkms.v1 import enrol_pb2, key_pb2
 from qkms_client import errors
 from qkms_client.transport.identity import credentials
 from qkms_client.transport.identity.renewal import _request_certificate
+from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk
 from sdk_rigs.scripted_nodes import Refuse, header
 
@@ -68,9 +69,9 @@ async def test_a_client_connects_although_the_balancer_keeps_in_step_with_it(clu
     probe = credentials.BaseCredentials.probe
     check = credentials.node_certificate
 
-    def plan_and_probe(*given):
+    def plan_and_probe(*given, **options):
         planned.append(cluster.endpoints["node-1"])
-        probe(*given)
+        probe(*given, **options)
 
     def check_as_planned(address, *given, **options):
         """Dials node-1 itself, because gRPC's retries could take that turn of the balancer."""
@@ -103,7 +104,8 @@ async def test_a_certificate_is_renewed_whatever_the_order(cluster, turns, signe
     assert len(cluster.nodes[signer].requests(renewal)) == 1
 
 
-async def test_a_node_that_was_down_costs_one_check(cluster, kind, checks):
+async def restart_as(cluster, kind, successor):
+    """Returns a client that has used node-1, and has then found it down. `successor` then serves in its place."""
     material = cluster.authority.issue(Identity("node", "node-1"))
     await cluster.serve("node-1", material)
     sdk = Sdk(replace(cluster.profile(), endpoints={"node-1": cluster.endpoints["node-1"]}), kind)
@@ -111,10 +113,32 @@ async def test_a_node_that_was_down_costs_one_check(cluster, kind, checks):
     await cluster.stop("node-1")
     with pytest.raises(errors.Retryable):
         await sdk("get_key", "payments", timeout=0.5)
-    await cluster.serve("node-1", material)
+    await cluster.serve("node-1", cluster.authority.issue(successor) if successor else material)
+    return sdk
+
+
+async def test_a_node_that_was_down_is_not_checked_again(cluster, kind, checks):
+    sdk = await restart_as(cluster, kind, None)
     await sdk("get_key", "payments")
     await sdk.close()
-    assert len(checks) == 2
+    assert len(checks) == 1
+
+
+async def test_another_node_at_the_address_is_checked_before_it_gets_a_call(cluster, kind, checks):
+    sdk = await restart_as(cluster, kind, Identity("node", "node-9"))
+    await sdk("get_key", "payments")
+    assert len(set(checks)) == 2
+    assert sdk.client._shared.nodes["node-1"].main.proved == "node-9"
+    await sdk.close()
+
+
+async def test_a_server_of_the_same_ca_at_the_address_gets_no_call(cluster, kind):
+    sdk = await restart_as(cluster, kind, Identity("kme", "kme-1"))
+    before = cluster.total(GET)
+    with pytest.raises(errors.Unavailable, match="is not a node"):
+        await sdk("get_key", "payments", timeout=patient(2))
+    await sdk.close()
+    assert cluster.total(GET) == before
 
 
 async def test_grpc_never_gets_an_empty_root(cluster):

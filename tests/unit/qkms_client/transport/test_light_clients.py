@@ -1,11 +1,14 @@
 """A light client measures one node, and the others only once it needs them. The time is virtual."""
 
 import asyncio
+import time
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 
 from qkms.v1 import crypto_pb2
+from qkms_client.errors import Retryable
 from qkms_client.transport.calls.call import call
 from sdk_rigs.queueing_nodes import HANDSHAKE, Cluster, run_in_virtual_time
 
@@ -97,5 +100,58 @@ def test_a_slow_connection_does_not_make_a_node_slow():
         client._shared.latencies.failover_timeout = lambda _: 3
         assert set(await asyncio.gather(*(find_server(client) for _ in range(10)))) == {own}
         assert await find_server(client) == own
+
+    run_in_virtual_time(main)
+
+
+async def keep_calling(client, seconds):
+    """Calls every five seconds, as a watch gets its bookmarks."""
+    for _ in range(seconds // 5):
+        with suppress(Retryable):
+            await find_server(client)
+        await asyncio.sleep(5)
+
+
+def test_a_return_after_an_outage_of_all_nodes_measures_no_other_node():
+    async def main():
+        cluster = Cluster()
+        clients = [await start(cluster) for _ in range(10)]
+        calling = asyncio.gather(*(keep_calling(client, 300) for client in clients))
+        await asyncio.sleep(100)
+        cluster.set(is_up=False)
+        await asyncio.sleep(30)
+        cluster.set(is_up=True)
+        await calling
+        for client in clients:
+            assert sum(node.round_trip is not None for node in client._shared.nodes) == 1
+
+    run_in_virtual_time(main)
+
+
+@pytest.mark.parametrize("site", [{}, {"site": "west"}], ids=["anywhere", "in a site"])
+def test_a_client_that_gets_responses_rarely_asks_for_the_members(site):
+    async def main():
+        cluster = Cluster()
+        client = cluster.connect(**site)
+        await keep_calling(client, 1_300)  # until the measurements are rare
+        since = time.monotonic()
+        await keep_calling(client, 600)
+        assert 1 <= cluster.count("ListEndpoints", since) <= 3
+
+        cluster.sites["west-2"] = "east"
+        await keep_calling(client, 40)
+        assert client._shared.directory.members["west-2"].site == "east"
+
+    run_in_virtual_time(main)
+
+
+def test_an_idle_client_keeps_asking_for_the_members():
+    async def main():
+        cluster = Cluster()
+        client = await start(cluster)
+        since = time.monotonic()
+        await asyncio.sleep(300)
+        assert cluster.count("ListEndpoints", since) >= 10
+        await client.close()
 
     run_in_virtual_time(main)

@@ -160,7 +160,8 @@ class Transport:
                 await answered.wait()
         except TimeoutError:
             raise NotSent(f"failed to connect to {address}: timed out") from None
-        if node not in self.servers:
+        step.port.was_away = node not in self.servers
+        if step.port.was_away:
             raise NotSent(f"failed to connect to {address}: connection refused")
         step.port.certificates = [node]
 
