@@ -31,11 +31,6 @@ ELSEWHERE = {
         "LinkHandlers.ResetLinkBaseline",
     ),
     "only reads what the other steps of a session return": ("SessionHandlers.GetSession",),
-    "serves only clusters that still have a node of 0.1.0": (
-        "ObjectHandlers.create_in_labels",
-        "ObjectHandlers.import_material",
-        "ObjectHandlers.label",
-    ),
     "needs certificates or key pairs that the model lacks; tests of its frontend check it with other libraries": (
         "KmipCryptoHandlers.sign",
         "KmipCryptoHandlers.verify",

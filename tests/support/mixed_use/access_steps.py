@@ -104,6 +104,9 @@ async def explain(walk, principal, action, name):
     is_allowed = walk.access.allows(principal, action, name, walk.keys[name].creator, (), walk.now_ms)
     found = await walk.admin.explain_policy(principal, action, name)
     assert found.allowed == is_allowed, f"{principal} {action} {name}: {found.reason}"
+    listed = (await walk.admin.list_permissions(principal, action, name)).permissions
+    without_context = [each for each in listed if not any(text.startswith("context") for text in each.conditions)]
+    assert any(each.allow for each in without_context) == is_allowed, f"{principal} {action} {name}: {listed}"
 
 
 @step(3)
