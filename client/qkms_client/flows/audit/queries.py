@@ -56,7 +56,9 @@ def keep_concerned(records: list[t.AuditRecord], resource: str) -> list[t.AuditR
     return [
         each
         for each in records
-        if each.damage or any(name.split("/")[1:2] == [resource] for name in (each.resource, *each.versions))
+        if each.damage
+        or any(decision.key == resource for decision in each.decisions)
+        or any(name.split("/")[1:2] == [resource] for name in (each.resource, *each.versions))
     ]
 
 

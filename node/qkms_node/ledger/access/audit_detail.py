@@ -25,10 +25,13 @@ _LEFT_OUT = frozenset(
         *("request", "anchor"),
         # These are long lists that only nodes make.
         *("versions", "chains", "marks", "shares", "certificates", "uses", "new_keys", "key_ids"),
+        # A node's configuration is not for everybody who may read the audit log. An issuer selects its settings.
+        "settings",
         # A restore takes its presence to mean that a key was discarded, so each command selects it.
         "grace_ms",
     }
 )
+_DEFAULTS: dict[type, list[tuple[str, object]]] = {}
 
 
 def build_earlier_detail(command: c.AnyCommand) -> dict[str, Any] | None:
@@ -59,14 +62,20 @@ def _select_declared(command: c.AnyCommand) -> dict[str, Any]:
 
 def _list_fields(record: msgspec.Struct, left_out: frozenset[str] = frozenset()) -> dict[str, Any]:
     """Leaves out defaults, so that a field which a later release adds does not change the result."""
-    names = record.__struct_fields__
-    defaults = dict(zip(reversed(names), reversed(record.__struct_defaults__), strict=False))
-    values = ((name, getattr(record, name)) for name in names if name not in left_out)
     return {
         name: _convert(value)
-        for name, value in values
-        if (name not in defaults or value != defaults[name]) and not _is_binary(value)
+        for name, default in _list_defaults(type(record))
+        if name not in left_out and (value := getattr(record, name)) != default and not _is_binary(value)
     }
+
+
+def _list_defaults(kind: type[msgspec.Struct]) -> list[tuple[str, object]]:
+    if kind not in _DEFAULTS:
+        _DEFAULTS[kind] = [
+            (each.name, each.default if each.default_factory is msgspec.NODEFAULT else each.default_factory())
+            for each in msgspec.structs.fields(kind)
+        ]
+    return _DEFAULTS[kind]
 
 
 def _convert(value: Any) -> Any:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 
+from qkms.key_ids import is_key_id
 from qkms.serials import parse_serial, read_lineage
 from qkms_node.audit.records import Fields
 from qkms_node.audit.summaries import Summary
@@ -31,7 +32,7 @@ class Filter:
     """Selects records: patterns (empty: any), times in milliseconds (0: open).
 
     Attributes:
-        resource: Also matches each version that a call has asked for.
+        resource: Also matches each version that a call has asked for, and each other key in its decisions.
         credential: Without `/` and `*`, it is the id of a token, or a serial number that stands for its lineage.
     """
 
@@ -87,13 +88,14 @@ class Filter:
         pattern = self.resource
         if matches(pattern, fields.resource):
             return True
+        own = fields.resource.removeprefix("keys/").partition("/")[0]
+        for _, key_id, _, _ in fields.decisions:
+            if key_id != own and is_key_id(key_id) and matches(pattern, f"keys/{key_id}"):
+                return True
         if fields.versions is not None:
             return _matches_any(pattern, fields.versions)
         if fields.count:
             return None
-        if not fields.resource and fields.method == "KeyService/UpdateKey":  # it named its key only in a decision
-            keys = [f"keys/{key_id}" for _, key_id, _, _ in fields.decisions if key_id]
-            return _matches_any(pattern, keys)
         key, is_of_version, _ = pattern.partition("/versions/")
         may_match = is_of_version and _matches_any(key, (f"keys/{each}" for each in list_used_keys(fields)))
         return None if may_match else False

@@ -9,6 +9,7 @@ from one_node.local_node import BOB
 from protocols.frontend_rows import DATA, list_rows
 from protocols.frontend_subject import create_subject
 from protocols.frontend_subject import node as node
+from qkms.key_ids import is_key_id
 from qkms.pki.identifiers import read_identifiers, split_certificates
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_client import AsyncClient, AuditChain, CertificateSelector, Rule
@@ -161,3 +162,21 @@ async def test_usage_needs_its_permission_and_stays_within_a_tenant(node):
         await admin.update_policy("bob", [Rule(("keys.get", "keys.list", "audit.query"))])
         with pytest.raises(e.PermissionDenied):
             await bob.key_usage()
+
+
+async def test_a_query_for_a_key_finds_every_call_that_was_decided_on_it(node):
+    subject = await create_subject(node)
+    for row in list_rows(node.api):
+        if (
+            row.action in ("keys.import", "keys.update", "keys.create", "grants.create")
+            and row.listener != "crypto"
+        ):
+            await row.send(node, subject)
+    decided = {}
+    for record in node.records():
+        for key_id in filter(is_key_id, {each[1] for each in record["decisions"]}):
+            assert record["resource"], record
+            decided.setdefault(key_id, set()).add(record["n"])
+    assert len(decided) > 5
+    for key_id, numbers in decided.items():
+        assert numbers <= {each.number async for each in node.admin.query_audit(AuditChain.CALLS, resource=key_id)}

@@ -62,11 +62,12 @@ async def denied(node, subject, action):
 async def keys_of_another(node, subject):
     await node.admin.update_policy("bob", [Rule(("*",), own_keys=True)])
     on_one_key = KEY_ACTIONS - {"keys.create", "keys.list", "keys.watch"}
+    listings = ("GetLastUses",)
     on_new_keys = "NEW", "ImportKey", "wrapping_key", "REGISTER"
     refused_at_an_earlier_step = "/export/", "DELETE transit/deleted-keys", "ACTIVATE", "DESTROY"
 
     def expect(row):
-        is_left_out = any(word in row.label for word in (*on_new_keys, *refused_at_an_earlier_step))
+        is_left_out = any(word in row.label for word in (*listings, *on_new_keys, *refused_at_an_earlier_step))
         return row.action in on_one_key and not is_left_out and "PERMISSION_DENIED"
 
     return expect
