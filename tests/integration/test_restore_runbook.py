@@ -242,7 +242,7 @@ def test_backup_of_the_first_release_is_restored_into_sites_with_qkd(tmp_path):
         command = [str(old / "qkms-node"), "serve", "--config", str(tmp_path / "old/node-1/node.toml")]
         shell.servers["old"] = Process("old", command, tmp_path / "old/server.log")
         shell.servers["old"].start()
-        shell.run(f"{old}/qkms keys create payments --timeout 2m")
+        shell.run(f"{old}/qkms keys create payments --timeout 120")
         shell.run(f"echo -n kept | {old}/qkms encrypt payments > kept && echo a long passphrase > passphrase")
         shell.run(f"{old}/qkms keys create letters\necho -n gone | {old}/qkms encrypt letters > gone")
         shell.run(f"{old}/qkms backup save keys.backup --passphrase-file passphrase")

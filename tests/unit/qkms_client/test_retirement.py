@@ -191,7 +191,9 @@ async def test_no_version_is_destroyed_unless_the_logs_are_complete(cluster, sdk
 
     ages = [80, 20] if gap == "new log" else [80]
     keys = [audit_pb2.AuditKey(node_id="node-1", register_time=ago(days)) for days in ages]
-    heads = audit_pb2.GetAuditHeadResponse(calls=audit_pb2.Anchor(length=7), failure="full" * (gap == "failing"))
+    heads = audit_pb2.GetAuditHeadResponse(
+        calls=audit_pb2.Anchor(length=7), missing={}, failure="full" * (gap == "failing")
+    )
     cluster.on_all("AuditService/GetAuditHead", audit_pb2.GetAuditHeadRequest, lambda *_: heads)
     anchors = audit_pb2.ListAnchorsResponse(keys=keys)
     cluster.on_all("AuditService/ListAnchors", audit_pb2.ListAnchorsRequest, lambda *_: anchors)
