@@ -200,7 +200,9 @@ class _Reading:
             versions = tuple(f"keys/{key_id}/versions/0" for key_id in list_used_keys(fields))
         if versions:
             record = {"time_ms": fields.time_ms, "versions": versions, "principal": fields.principal}
-            self.tally.add(record | {"method": fields.method, "code": fields.code}, 1)
+            self.tally.add(
+                record | {"method": fields.method, "code": fields.code, "decisions": fields.decisions}, 1
+            )
 
 
 def _list_rows(tally: Tally) -> Iterator[Row]:

@@ -192,3 +192,11 @@ async def test_the_busiest_are_those_of_the_last_minutes_with_their_refusals(nod
     assert loads == {("shop", "Decrypt", True): 2, ("shop", "Decrypt", False): 7}
     assert since_ms == 2_000
     assert node.count() == 52
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_a_denied_call_is_no_use_whatever_its_code(node, is_restarted):
+    await node.call(code="CANCELLED", decisions=[("crypto.decrypt", "pay", False, "")])
+    if is_restarted:
+        node.start()
+    assert node.read() == []
