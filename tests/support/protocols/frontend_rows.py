@@ -134,6 +134,7 @@ def build_request(method, subject, kind="aes", use=""):
         "settings": ISSUER_SETTINGS,
         "declared": {"preferred_site": "nowhere"},
         "part": {"restore_id": unique},
+        "prepared": True,
         **dict.fromkeys(("raft_address", "rpc_address"), "127.0.0.1:1"),
         **dict.fromkeys(("plaintext", "data", "message", "wrapped_material"), DATA),
         **dict.fromkeys(("ciphertext", "mac", "signature"), subject.made.get(kind)),

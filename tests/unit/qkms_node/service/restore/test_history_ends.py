@@ -164,13 +164,13 @@ async def test_each_history_that_is_not_compared_gets_one_warning(site, monkeypa
         assert "continue-alone gave up whatever" in str((await send(site, kms.plan_restore, second)).warnings)
         await kms.init_recovery(3, 2, replace=site.shares.set_id)
         await execute(site, c.DisableKey(request(), "disabled"))
-        for node, problem, is_named in (
-            (prepare_twice, "needs shares", True),
-            (prepare_as_before, "0.6.0", False),
-        ):
-            monkeypatch.setattr(Preparation, "prepare", node)
-            warning, was_named = await plan()
-            assert (problem in warning, was_named) == (True, is_named)
+        monkeypatch.setattr(Preparation, "prepare", prepare_twice)
+        warning, was_named = await plan()
+        assert "needs shares" in warning
+        assert was_named
+        monkeypatch.setattr(Preparation, "prepare", prepare_as_before)
+        with pytest.raises(errors.UpgradeRequired, match=r"before 0\.6\.0"):
+            await plan()
 
 
 async def test_a_saved_backup_from_before_retention_keeps_later_revocations(site):

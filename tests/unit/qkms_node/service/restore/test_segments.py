@@ -191,7 +191,7 @@ async def test_changes_under_a_new_root_need_its_backup(site):
         assert (await kms.decrypt("a", ciphertext)).plaintext == b"x"
 
 
-async def test_a_backup_of_an_older_node_is_continued_and_an_older_node_is_named(site, monkeypatch):
+async def test_a_backup_of_an_older_node_is_continued(site, monkeypatch):
     prepare = Preparation.prepare
     capture = backup.Capture.__init__
 
@@ -203,10 +203,6 @@ async def test_a_backup_of_an_older_node_is_continued_and_an_older_node_is_named
         await prepare(*arguments)
         return await prepare(*arguments)
 
-    async def prepare_as_before(*arguments):
-        (response := await prepare(*arguments)).ClearField("position")
-        return response
-
     async with site.run() as kms:
         await site.start()
         await fill(site, ["a"])
@@ -214,7 +210,7 @@ async def test_a_backup_of_an_older_node_is_continued_and_an_older_node_is_named
             patch.setattr(backup.Capture, "__init__", capture_as_before)
             await kms.save_backup(file.write)
         await fill(site, ["b"])
-        for node, keys, named in ((prepare_twice, 2, ""), (prepare_as_before, 1, "reads no segments")):
-            monkeypatch.setattr(Preparation, "prepare", node)
-            report, warnings = await plan(site, saved)
-            assert (report.restored["keys"], named in warnings, bool(warnings)) == (keys, True, bool(named))
+        monkeypatch.setattr(Preparation, "prepare", prepare_twice)
+        report, warnings = await plan(site, saved)
+        assert report.restored["keys"] == 2
+        assert not warnings
