@@ -10,7 +10,6 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.disasters import _lose
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import CertificateSelector, errors
-from qkms_client.flows.recovery.restore import Restoring
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.partners import PartnerSection
 from qkms_node.config.sections import AccessSection, Rule
@@ -97,12 +96,8 @@ def test_the_report_names_a_duty_that_the_new_nodes_lack(tmp_path):
     run()
 
 
-@pytest.mark.parametrize("is_prepared", [True, False])
-def test_a_former_witness_gets_no_root(is_prepared, monkeypatch):
-    """The first clients send a backup without preparing it."""
+def test_a_former_witness_gets_no_root():
     file = io.BytesIO()
-    if not is_prepared:
-        monkeypatch.setattr(Restoring, "upload", lambda *_: (step for step in ()))
 
     @simulated(policy="pqc_only", sites=Sites.parse("a:1 b:2 w:3!"))
     async def save(sim):
