@@ -64,9 +64,10 @@ async def test_a_key_of_a_direct_link_has_no_relays(ring: KmeNetwork) -> None:
     assert (drawn.relays, got.relays) == ((), ())
 
 
-@pytest.mark.parametrize("name", ["qkms_disjoint_routes", "disjoint_routes"])
-def test_a_key_over_disjoint_routes_names_both_relays(ring: KmeNetwork, name: str) -> None:
-    status, drawn = ask(ring, "kme-1", "node-3/enc_keys", number=2, extension_mandatory=[{name: 2}])
+def test_a_key_over_disjoint_routes_names_both_relays(ring: KmeNetwork) -> None:
+    status, drawn = ask(
+        ring, "kme-1", "node-3/enc_keys", number=2, extension_mandatory=[{"qkms_disjoint_routes": 2}]
+    )
     assert status == 200, drawn
     got = collected(ring, "kme-3", drawn["keys"])
     assert [key["key"] for key in got] == [key["key"] for key in drawn["keys"]]
@@ -77,14 +78,11 @@ def test_a_key_over_disjoint_routes_names_both_relays(ring: KmeNetwork, name: st
 
 def test_a_request_that_cannot_be_met_is_refused_and_costs_no_key(ring: KmeNetwork) -> None:
     for mandatory, status in (
-        ({"route_type": "direct"}, 400),
         ({"qkms_route_type": "direct"}, 400),
         ({"qkms_disjoint_routes": 0}, 400),
-        ({"disjoint_routes": 3, "qkms_disjoint_routes": 2}, 503),
-        ({"disjoint_routes": 0}, 400),
-        ({"disjoint_routes": "2"}, 400),
-        ({"route_type": "scenic"}, 400),
-        ({"disjoint_routes": 3}, 503),
+        ({"qkms_disjoint_routes": "2"}, 400),
+        ({"qkms_route_type": "scenic"}, 400),
+        ({"qkms_disjoint_routes": 3}, 503),
     ):
         answered, refusal = ask(ring, "kme-1", "node-3/enc_keys", extension_mandatory=[mandatory])
         assert answered == status, refusal
@@ -92,7 +90,7 @@ def test_a_request_that_cannot_be_met_is_refused_and_costs_no_key(ring: KmeNetwo
     assert refusal["details"] == [{"code": "LINK_DOWN"}]
     repeated = [{"qkms_route_type": "direct"}, {"qkms_route_type": "any"}]
     assert ask(ring, "kme-1", "node-3/enc_keys", extension_mandatory=repeated)[0] == 400
-    status, _ = ask(ring, "kme-1", "node-2/enc_keys", extension_mandatory=[{"disjoint_routes": "2"}])
+    status, _ = ask(ring, "kme-1", "node-2/enc_keys", extension_mandatory=[{"qkms_disjoint_routes": "2"}])
     assert status == 400
 
 
