@@ -30,6 +30,9 @@ ELSEWHERE = {
         "LinkHandlers.ListLinkSamples",
         "LinkHandlers.ResetLinkBaseline",
     ),
+    "only adds up the audit log; test_audited_uses.py and test_usage.py compare it with the calls": tuple(
+        f"UsageHandlers.{name}" for name in ("ListUsage", "GetLastUses", "ListBusiest")
+    ),
     "only reads what the other steps of a session return": ("SessionHandlers.GetSession",),
     "needs certificates or key pairs that the model lacks; tests of its frontend check it with other libraries": (
         "KmipCryptoHandlers.sign",
