@@ -141,8 +141,11 @@ class Dialler(BaseClient, ABC):
         node that was seen at such an address. So a witness that the client has learned cannot take its place.
         """
         port = node.main
-        resumes = port.was_away and bool(port.certificates) and not port.has_several
+        was_away = port.was_away
+        resumes = was_away and bool(port.certificates) and not port.has_several
         yield from self._check(node, port, node.address, timeout, resumes=resumes)
+        if was_away and self._shared.router.is_lost:
+            node.returned_at = time.monotonic()
         alike = [other for other in self._shared.nodes if other.is_listed] if node.is_listed else [node]
         known = port.certificates[-1:] if resumes else [each for one in alike for each in one.main.certificates]
         node.crypto.may_resume = resumes and node.crypto.tries == 1  # its last try has worked

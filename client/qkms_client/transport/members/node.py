@@ -20,6 +20,9 @@ from typing import Any
 from qkms_client.errors import QkmsError
 
 NEVER = float("-inf")
+RETURN_S = 15.0
+"""After an outage, a whole fleet connects at once. A client that gave up on its first connection sooner than this,
+and made another, would only lengthen the queue of handshakes."""
 
 
 @dataclass(eq=False)
@@ -126,6 +129,8 @@ class Node:
     reads: Reads = field(default_factory=Reads)
     outage: Outage | None = None
     chosen_at: float = NEVER
+    returned_at: float = NEVER
+    """When it listened again, after all nodes had failed."""
     responded_at: float = NEVER
 
     main: Port = field(default_factory=Port)
@@ -141,6 +146,10 @@ class Node:
     def is_silent_since(self, begun: float) -> bool:
         """Whether an attempt that began then, and has timed out, shows that the node is silent."""
         return self.responded_at <= begun
+
+    def is_returning(self, now: float) -> bool:
+        """Whether the client still waits for the first response over its connection after an outage."""
+        return self.responded_at < self.returned_at > now - RETURN_S and self.main.channel is not None
 
     def forget_ports(self) -> None:
         """Makes the client check and connect anew. `connections` closes the channels of the earlier ports."""
