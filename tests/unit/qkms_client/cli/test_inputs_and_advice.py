@@ -10,9 +10,9 @@ from qkms.crypto.recovery import SHARED_BYTES, make_shares, read_share, share_te
 from qkms.fs.bounded import InputTooLarge, read_bounded
 from qkms_client import errors as e
 from qkms_client.cli import failure, secrets
-from qkms_client.cli.commands.qkd.links_watch import format_rate
 from qkms_client.cli.main import main
 from qkms_client.codec.issuers import encode_settings
+from qkms_client.descriptions.links import format_rate
 
 TEXTS = [share_text(each) for each in make_shares(bytes(32), bytes(8), 2, 2, bytes(range(SHARED_BYTES)))[1]]
 

@@ -1,7 +1,6 @@
 """Formats keys, versions and events for output. Scripts rely on the tables that a pipe gets, so those stay."""
 
 from collections.abc import Callable, Iterable
-from datetime import UTC, datetime
 from itertools import chain, islice
 
 import click
@@ -20,7 +19,8 @@ from qkms_client.cli.output import (
 )
 from qkms_client.descriptions.inventory import COLUMNS, describe_period, format_csv, list_cells
 from qkms_client.descriptions.keys import describe_state, is_fixed, list_facts, name_deletion, name_quantum_safety
-from qkms_client.types import Grade, Key, KeyEvent, KeyVersion, VersionFormat, VersionState
+from qkms_client.descriptions.versions import write_full_note, write_note
+from qkms_client.types import Key, KeyEvent, KeyVersion
 
 
 def show_key(settings: Settings, key: Key) -> None:
@@ -93,7 +93,10 @@ def show_versions(
         print_json(versions[0] if single else versions)
         return
     if is_terminal() and not wide:
-        short = [(v.version, v.state.name, v.grade, v.root_epoch, v.create_time, _note_all(v)) for v in versions]
+        short = [
+            (v.version, v.state.name, v.grade, v.root_epoch, v.create_time, write_full_note(v, format_for_stdout))
+            for v in versions
+        ]
         print_table(("version", "state", "grade", "root epoch", "created", "note"), short)
         return
     rows = [
@@ -106,7 +109,7 @@ def show_versions(
             format_qber(v.qber),
             v.create_time,
             v.destroy_time,
-            _note(v),
+            write_note(v, format_for_stdout),
         )
         for v in versions
     ]
@@ -117,39 +120,6 @@ def show_versions(
 def format_qber(qber: float) -> str | None:
     """Formats the QBER of a root epoch as a percentage; None without QKD keys."""
     return "unknown" if qber == 1 else f"{qber:.2%}" if qber else None
-
-
-def _note_all(version: KeyVersion) -> str:
-    """The note, with what has its own column in the wide table and must not be missed."""
-    verb = "erased" if version.state is VersionState.DESTROYED else "to be erased"
-    erased = version.destroy_time and f"{verb} {format_for_stdout(version.destroy_time)}"
-    return "; ".join(part for part in (erased, version.relayed and "relayed", _note(version)) if part)
-
-
-def _note(version: KeyVersion) -> str:
-    """Ends with the root of an imported or classical version, which its grade does not show, and any partner."""
-    is_shown = version.grade in (Grade.IMPORTED, Grade.CLASSICAL) and version.state is not VersionState.DESTROYED
-    protection = f"stored under a {version.protection_grade} root" if is_shown and version.protection_grade else ""
-    partner = version.partner
-    shared = f"shared with {partner.partner_id}" if partner else ""
-    is_current = version.state in (VersionState.PRE_ACTIVATION, VersionState.ACTIVE)
-    ticket = f"ticket {partner.ticket}" if partner and is_current else ""
-    return "; ".join(filter(None, (_describe_state(version), protection, shared, ticket)))
-
-
-def _describe_state(version: KeyVersion) -> str:
-    """How many nodes have unwrapped a staged version, why one was aborted, or a format other than native."""
-    staging = version.staging
-    if staging is not None and version.state is VersionState.PRE_ACTIVATION:
-        confirmed = f"confirmed by {len(staging.confirmed)} of {len(staging.voters)}"
-        if staging.validate_time is None:
-            return confirmed
-        after = staging.activate_after_time
-        waits = f", waits until {format_for_stdout(after)}" if after and after > datetime.now(UTC) else ""
-        return f"{confirmed}, validated{waits}"
-    if staging is not None and staging.rejected:
-        return "; ".join(f"{node}: {why}" for node, why in staging.rejected.items())
-    return version.reason or ("Vault's format" if version.format is VersionFormat.VAULT else "")
 
 
 def show_event(settings: Settings, event: KeyEvent) -> None:

@@ -10,11 +10,12 @@ from qkms.cli.tables import is_terminal
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.command_client import CommandClient
-from qkms_client.cli.commands.qkd.links_watch import format_rate, mark_alarms, watch_links
+from qkms_client.cli.commands.qkd.links_watch import mark_alarms, watch_links
 from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.holders import drop_unreachable
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, print_table, print_wrapped, warn
+from qkms_client.descriptions.links import format_rate, name_alarm, percent
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Link, LinkAlarm, LinkState
@@ -200,7 +201,7 @@ def _row(link: Link) -> tuple[object, ...]:
         link.stored_key_count,
         f"{link.fill:.0%}" if link.fill is not None else None,
         link.expected_exhaustion_time,
-        mark_alarms(", ".join(_alarm(alarm, named=bool(link.kmes)) for alarm in link.alarms), link),
+        mark_alarms(", ".join(name_alarm(alarm, with_kme=bool(link.kmes)) for alarm in link.alarms), link),
     )
 
 
@@ -212,18 +213,8 @@ def _kme(link: Link) -> str:
     return serving or f"({link.kmes[0].kme_id})"
 
 
-def _alarm(alarm: LinkAlarm, *, named: bool) -> str:
-    text = f"{alarm.kind.name} {alarm.severity.name.lower()}"
-    return f"{alarm.kme_id}: {text}" if named else text
-
-
 def _alarm_row(alarm: LinkAlarm, history: bool) -> tuple[object, ...]:
     time = alarm.change_time if history else alarm.raise_time
     kind = alarm.kind.name
     severity = alarm.severity.name
     return time, alarm.node_id, alarm.peer_node_id, alarm.kme_id, kind, severity, alarm.cause
-
-
-def percent(fraction: float | None) -> str | None:
-    """Formats a fraction as a percentage with two decimals."""
-    return f"{fraction:.2%}" if fraction is not None else None

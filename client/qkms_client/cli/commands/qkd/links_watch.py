@@ -15,6 +15,7 @@ from qkms.cli.escaping import bypass_escaping
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, print_table
 from qkms_client.cli.tones import find_tone
+from qkms_client.descriptions.links import format_rate
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Link
@@ -100,16 +101,6 @@ def _row(link: Link, curve: deque[_Point]) -> tuple[object, ...]:
 def mark_alarms(text: str, link: Link) -> Marked:
     """Gives the list of a link's alarms the colour of the most severe one."""
     return Marked(text, find_tone(max(alarm.severity for alarm in link.alarms).name) if link.alarms else None)
-
-
-def format_rate(bps: float | None) -> str | None:
-    """Formats a rate for people, with three digits: `71.1 kbit/s`."""
-    if bps is None:
-        return None
-    for factor, unit in ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s")):
-        if bps >= 0.9995 * factor:
-            return f"{bps / factor:.3g} {unit}"
-    return f"{round(bps, 3):.3g} bit/s"
 
 
 def _line(link: Link) -> str:
