@@ -1,30 +1,28 @@
 """The page about the audit logs: a search that starts with the newest records, and their verification."""
 
 import asyncio
-from collections.abc import Sequence
+import time
 from datetime import UTC, datetime, timedelta
 
 from nicegui import ui
 
 from qkms.plurals import count_of
+from qkms_client.console.address import get_address
+from qkms_client.console.audit_form import AuditForm
 from qkms_client.console.audit_search import AuditSearch
-from qkms_client.console.layout import PAGE, listing, page_layout, problem
-from qkms_client.console.live import TICK_S, follow, is_transient
+from qkms_client.console.audit_verification import Verification
+from qkms_client.console.layout import PAGE, listing, page_layout, problem, shown
+from qkms_client.console.live import TICK_S, follow, is_transient, set_stale
 from qkms_client.console.monitor import Monitor
 from qkms_client.errors import QkmsError
+from qkms_client.flows.audit.queries import Undecided
+from qkms_client.flows.audit.spelling import explain_no_match
 from qkms_client.types.access import AuditChain, AuditRecord
 
-_CHAINS = {AuditChain.CALLS: "calls to the nodes", AuditChain.MUTATIONS: "changes of the cluster"}
-_ALL = "all nodes"
-_ANY_TIME = "any time"
-_CUSTOM = "from … until …"
-_PERIODS = {
-    "last 15 minutes": timedelta(minutes=15),
-    "last hour": timedelta(hours=1),
-    "last 24 hours": timedelta(days=1),
-    "last 7 days": timedelta(days=7),
-}
-_COLUMNS = ("time", "node", "principal", "via", "call", "resource", "result", "request")
+RETRY_S = 10.0
+"""A search that has failed at a node is repeated this often, unless the node is known to be down."""
+_COLUMNS = ("time", "node", "principal", "method", "resource", "code", "via", "request")
+_DAMAGED = "DAMAGED"
 _FETCHED = 200
 """Records to ask a node for at first."""
 
@@ -39,177 +37,180 @@ def add_page(monitor: Monitor) -> None:
 
 
 class _AuditPage:
-    """The form, and the page of its results that is open."""
+    """The search that was submitted last, and the page of its results that is open.
+
+    New records push older ones to later pages. So beyond the first page, the address also holds the time of the
+    search, and a repeated search ends at that time.
+    """
 
     def __init__(self, monitor: Monitor) -> None:
         self._monitor = monitor
-        self._search: AuditSearch | None = None
+        self._address = get_address()
         self._task: asyncio.Task[None] | None = None
-        self._page = 0
-        self._notes: list[str] = []
-        self._verified: dict[str, list[tuple[object, ...]]] = {}
-        self._add_form()
-        follow(self._read_verdicts, _show_verdicts)
-        follow(self._read_problems, lambda texts: [*map(problem, texts)])
-        with ui.row().classes("items-center w-full"):
-            self._newer = ui.button("Newer", on_click=lambda: self._turn(-1)).props("no-caps outline")
-            self._older = ui.button("Older", on_click=lambda: self._turn(1)).props("no-caps outline")
-            self._position = ui.label().classes("opacity-70")
-        follow(self._read_rows, lambda rows: listing(_COLUMNS, rows, "", sortable=False, unwrapped=("node",)))
+        self._form = AuditForm(self._address, self._submit)
+        self._query = self._form.read()
+        self._begin()
+        with self._form.buttons:
+            ui.space()
+            ui.button("Verify", on_click=self._verify).props("no-caps outline")
+        self._verification = Verification(monitor)
+        self._edited = ui.label("These are the results of the previous search. Press Enter to start the new one.")
+        self._edited.set_visibility(False)
+        with ui.column().classes("w-full gap-2") as self._results:
+            follow(self._read_problems, lambda texts: [*map(problem, texts)])
+            with ui.row().classes("items-center w-full"):
+                self._newer = ui.button("Newer", on_click=lambda: self._turn(-1)).props("no-caps outline")
+                self._older = ui.button("Older", on_click=lambda: self._turn(1)).props("no-caps outline")
+                self._position = ui.label().classes("opacity-70")
+            follow(self._read_rows, _draw_rows)
+        self._readable = self._list_readable()
         ui.timer(TICK_S, self._tick)
         ui.context.client.on_delete(self._stop)
+        ui.context.client.on_delete(self._verification.stop)
 
-    def _add_form(self) -> None:
-        with ui.row().classes("items-center w-full gap-2"):
-            self._chain = ui.select(_CHAINS, value=AuditChain.CALLS, label="Log")
-            self._node = ui.select([_ALL, *self._monitor.present], value=_ALL, label="Node")
-            self._period = ui.select([_ANY_TIME, *_PERIODS, _CUSTOM], value=_ANY_TIME, label="Time")
-            self._start = ui.input("From (UTC)")
-            self._end = ui.input("Until (UTC)")
-            self._principal = ui.input("Principal", placeholder="*/service/payments")
-            self._resource = ui.input("Resource", placeholder="payments")
-            self._code = ui.input("Code", placeholder="PERMISSION_DENIED")
-        with ui.row().classes("items-center w-full gap-2"):
-            ui.button("Search", on_click=self._begin).props("no-caps")
-            ui.button("Verify", on_click=self._verify).props("no-caps outline")
-            self._hides_routine = ui.checkbox("Hide polls, audit queries and anchors", value=True).props("dense")
-        for time in (self._start, self._end):
-            time.props("type=datetime-local stack-label").bind_visibility_from(
-                self._period, "value", value=_CUSTOM
-            )
-        for text in (self._start, self._end, self._principal, self._resource, self._code):
-            text.props("outlined dense").on("keydown.enter", self._begin)
-        for choice in (self._chain, self._node, self._period):
-            choice.props("outlined dense").on_value_change(self._begin)
-        self._hides_routine.on_value_change(self._begin)
+    @property
+    def _first(self) -> int:
+        """The position of the first record on the open page."""
+        return (self._address.get_number("page") - 1) * PAGE
+
+    def _submit(self) -> None:
+        self._query = self._form.read()
+        self._form.save(self._query)
+        self._begin()
 
     def _begin(self) -> None:
-        """Starts a new search."""
+        """Starts the search anew."""
         self._stop()
-        chain = self._chain.value
-        self._verified = {}
+        query = self._query
+        chain = query.chain
+        self._begun_at = time.monotonic()
+        self._health = self._read_health()
+        self._time = datetime.now(UTC)
+        self._hints: list[str] = []
+        self._undecided: dict[str, Undecided] = {}
         try:
-            start, end = self._read_times()
+            query.check()
+            if is_fixed := bool(self._first and self._address.get("at")):
+                self._time = datetime.fromisoformat(self._address.get("at")).replace(tzinfo=UTC)
+            start, end = query.read_times(self._time)
         except (ValueError, OverflowError) as error:
             self._search = AuditSearch({}, hides_routine=False)
             self._notes = [str(error)]
             return
-        nodes, self._notes = self._choose_nodes()
+        if is_fixed:
+            end = min(end or self._time, self._time)
+        nodes = self._list_readable()
+        self._notes = [_describe_gap(*each) for each in self._find_down().items()]
         if chain is AuditChain.MUTATIONS and nodes:  # equal on all nodes
             revisions = {node: status.revision for node, status in self._monitor.responding.items()}
             nodes = [max(nodes, key=lambda node: revisions.get(node, 0))]
             self._notes = []
-        resource = self._resource.value.strip()
+        client = self._monitor.client
+        self._hints = list(explain_no_match(chain, **query.filters))
+        self._undecided = {node: Undecided() for node in nodes}
         logs = {
-            node: self._monitor.client.query_audit(
-                chain,
-                node=node,
-                principal=self._principal.value.strip(),
-                resource=f"*/{resource}" if "*" in resource[1:] and "/" not in resource else resource,
-                code=self._code.value.strip(),
-                start_time=start,
-                end_time=end,
-                newest_first=True,
-                page_size=_FETCHED,
-            )
-            for node in nodes
+            node: client._read_audit_backwards(chain, node, start, end, undecided, query.filters, _FETCHED)
+            for node, undecided in self._undecided.items()
         }
-        of_all = self._node.value == _ALL
 
         async def list_gaps(read: list[str], since: datetime | None) -> list[str]:
-            return await self._monitor.client._list_audit_gaps(chain, read, since or start, end, of_all=of_all)
+            return await client._list_audit_gaps(chain, read, since or start, end, of_all=not query.node)
 
         self._search = AuditSearch(
             logs,
-            hides_routine=self._hides_routine.value,
+            hides_routine=not (query.routine or query.method),
             list_gaps=list_gaps,
             own_principal=self._monitor.principal,
+            only_refusals=bool(query.refusals),
         )
 
     def _stop(self) -> None:
         if self._task is not None:
             self._task.cancel()
         self._task = None
-        self._page = 0
 
-    def _read_times(self) -> tuple[datetime | None, datetime | None]:
-        """In UTC, like all times on the pages. Raises ValueError."""
-        if self._period.value in _PERIODS:
-            return datetime.now(UTC) - _PERIODS[self._period.value], None
-        if self._period.value != _CUSTOM:
-            return None, None
-        start, end = (
-            datetime.fromisoformat(field.value).replace(tzinfo=UTC) if field.value else None
-            for field in (self._start, self._end)
-        )
-        if start and end and start >= end:
-            raise ValueError("From must be earlier than Until.")
-        return start, end
+    def _list_nodes(self) -> list[str]:
+        return [self._query.node] if self._query.node else self._monitor.present
 
-    def _choose_nodes(self) -> tuple[list[str], list[str]]:
-        """The nodes to read, and a note for each that is left out because it does not respond."""
-        nodes = self._monitor.present if self._node.value == _ALL else [self._node.value]
-        polled = {node: self._monitor.nodes.get(node) for node in nodes}
+    def _find_down(self) -> dict[str, QkmsError]:
+        polled = {node: self._monitor.nodes.get(node) for node in self._list_nodes()}
         # Whoever may not read the status may still read the audit.
-        down = {node: seen for node, seen in polled.items() if isinstance(seen, QkmsError) and is_transient(seen)}
-        return [node for node in nodes if node not in down], [_describe_gap(*each) for each in down.items()]
+        return {node: seen for node, seen in polled.items() if isinstance(seen, QkmsError) and is_transient(seen)}
+
+    def _list_readable(self) -> list[str]:
+        down = self._find_down()
+        return [node for node in self._list_nodes() if node not in down]
+
+    def _read_health(self) -> tuple[set[str], bool]:
+        return set(self._list_readable()), self._monitor.writes_stopped
+
+    def _follow_cluster(self) -> None:
+        """Repeats what an outage has spoiled, once the cluster has changed."""
+        health = self._read_health()
+        has_more_nodes = bool(health[0] - self._health[0])
+        is_due = time.monotonic() - self._begun_at > RETRY_S and any(map(is_transient, self._search.failures))
+        if has_more_nodes or is_due or (health != self._health and self._read_problems()):
+            self._begin()
+        readable = self._list_readable()
+        self._verification.retry([node for node in readable if node not in self._readable])
+        self._readable = readable
 
     def _tick(self) -> None:
-        if (options := [_ALL, *self._monitor.present]) != self._node.options:
-            self._node.set_options(options, value=self._node.value if self._node.value in options else _ALL)
-        if self._search is None:
-            self._begin()
+        self._form.offer_nodes(self._monitor.present)
+        self._follow_cluster()
+        is_edited = self._form.read() != self._query
+        self._edited.set_visibility(is_edited)
+        set_stale(self._results, is_edited)
         search = self._search
-        first = self._page * PAGE
-        assert search is not None
+        if search.is_complete and self._first >= len(search.found) > 0 and not self._read_problems():
+            self._address.update({"page": -(-len(search.found) // PAGE)}, replaces=True)
+        first = self._first
         is_searching = len(search.found) <= first + PAGE and not search.is_complete
         if is_searching and (self._task is None or self._task.done()):
             self._task = asyncio.create_task(search.extend(first + PAGE + 1))
         last = min(len(search.found), first + PAGE)
-        texts = [f"Records {first + 1} to {last}, newest first."] if last > first else []
+        texts = (
+            [f"Records {first + 1} to {last}, newest first, as of {shown(self._time)}."] if last > first else []
+        )
         if is_searching or (self._task is not None and not self._task.done()):
             texts.append("Searching…")
         elif last == len(search.found):
             end = "No older records" if last else "No records found"
             texts.append(f"{end} in the logs that could be read." if self._read_problems() else f"{end}.")
+            texts += [] if last else [f"{hint[0].upper()}{hint[1:]}." for hint in self._hints]
         self._position.set_text(" ".join(texts))
-        self._newer.set_enabled(self._page > 0)
+        self._newer.set_enabled(first > 0)
         self._older.set_enabled(len(search.found) > first + PAGE)
 
     def _turn(self, step: int) -> None:
-        if self._search is not None and 0 <= (self._page + step) * PAGE < len(self._search.found):
-            self._page += step
+        page = self._address.get_number("page") + step
+        if page <= 1:
+            self._address.update({"page": "", "at": ""})
+        elif step < 0 or (page - 1) * PAGE < len(self._search.found):
+            times = [
+                record.time + timedelta(milliseconds=1) for _, record in self._search.found[:PAGE] if record.time
+            ]
+            self._address.update({"page": page, "at": f"{max([self._time, *times]):%Y-%m-%dT%H:%M:%S.%f}"})
 
     def _read_rows(self) -> list[tuple[object, ...]]:
-        found = self._search.found[self._page * PAGE :][:PAGE] if self._search else []
-        return [_describe(node, record) for node, record in found]
+        return [_describe(node, record) for node, record in self._search.found[self._first :][:PAGE]]
 
     def _read_problems(self) -> list[str]:
-        errors = self._search.errors if self._search else {}
-        gaps = [f"Records may be missing: {gap}." for gap in self._search.gaps] if self._search else []
-        return [*self._notes, *(_describe_gap(*each) for each in errors.items()), *gaps]
+        gaps = [
+            *self._search.gaps,
+            *(text for node, each in self._undecided.items() for text in each.describe(node)),
+        ]
+        errors = [_describe_gap(*each) for each in self._search.errors.items()]
+        return [*self._notes, *errors, *(f"Records may be missing: {gap}." for gap in gaps)]
 
-    async def _verify(self) -> None:
-        nodes = self._monitor.present if self._node.value == _ALL else [self._node.value]
-        verified = self._verified = {node: [(node, "", "verifying…", "", "", "")] for node in nodes}
-
-        async def verify(node: str) -> None:
-            try:
-                verified[node] = [
-                    (node, one.chain, "intact" if one.intact else "BROKEN", one.records, one.anchors, one.problem)
-                    for one in await self._monitor.client.verify_audit(node)
-                ]
-            except QkmsError as error:
-                verified[node] = [(node, "", "unknown", "", "", str(error))]
-
-        await asyncio.gather(*map(verify, nodes))
-
-    def _read_verdicts(self) -> list[tuple[object, ...]]:
-        return [row for rows in self._verified.values() for row in rows]
+    def _verify(self) -> None:
+        self._verification.start(self._list_nodes())
 
 
-def _show_verdicts(rows: Sequence[Sequence[object]]) -> None:
-    listing(("node", "log", "verdict", "records", "anchors", "problem"), rows, "", unwrapped=("node",))
+def _draw_rows(rows: list[tuple[object, ...]]) -> None:
+    code = _COLUMNS.index("code")
+    unwrapped = ("time", "node", "request")
+    listing(_COLUMNS, rows, "", sortable=False, unwrapped=unwrapped, is_bad=lambda row: row[code] == _DAMAGED)
 
 
 def _describe_gap(node: str, error: QkmsError) -> str:
@@ -218,13 +219,15 @@ def _describe_gap(node: str, error: QkmsError) -> str:
 
 def _describe(node: str, record: AuditRecord) -> tuple[object, ...]:
     in_aws = record.metadata.get("awsPrincipalArn")
+    resource = ", ".join(record.versions) or record.resource
+    code = f"{record.code}, {count_of(record.count, 'time')}" if record.count else record.code
     return (
         record.time,
         node,
         f"{record.principal} for {in_aws}" if in_aws else record.principal,
-        " ".join(filter(None, (record.listener, record.tls_group, record.credential))),
         record.method,
-        f"{record.resource} for {record.subject}" if record.subject else record.resource,
-        f"{record.code}, {count_of(record.count, 'time')}" if record.count else record.code,
-        f"DAMAGED: {record.damage}" if record.damage else record.request_id,
+        f"{resource} for {record.subject}" if record.subject else resource,
+        _DAMAGED if record.damage else code,
+        " ".join(filter(None, (record.listener, record.tls_group, record.credential))),
+        record.damage or record.request_id,
     )

@@ -1,150 +1,246 @@
-"""Changes of keys: what is offered in which state, what each does, and a dialog that asks before it happens."""
+"""Changes of keys: what is offered in which state, and what each will do to this very key."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
 from functools import partial
-from uuid import uuid4
-
-from nicegui import ui
-from nicegui.elements.mixins.disableable_element import DisableableElement
 
 from qkms_client.aio.client import AsyncClient
-from qkms_client.console.approvals import run_in_dialog
-from qkms_client.console.layout import action_button, open_dialog, problem
-from qkms_client.console.live import follow, is_transient
-from qkms_client.console.monitor import Monitor
-from qkms_client.errors import Category, QkmsError
-from qkms_client.types import Key, KeyRotation, KeyState, KeyVersion, VersionState
+from qkms_client.console.key_states import (
+    explain_outage,
+    find_primary,
+    find_purpose,
+    name_unusable,
+    name_versions,
+    split_versions,
+)
+from qkms_client.descriptions.inventory import describe_period
+from qkms_client.descriptions.key_updates import surprises_verifiers
+from qkms_client.descriptions.versions import describe_loss
+from qkms_client.types import Key, KeyDeletion, KeyRotation, KeyState, KeyVersion, NodeStatus, VersionState
+
+DAY = timedelta(days=1)
+LONG_GRACE = timedelta(days=32)
+_GRACE_SETTING = "limits.default_destroy_grace_ms"
+_ENDED = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
 
 
 @dataclass(frozen=True)
 class Change:
-    """A change that an operator may choose. `run` takes the request id, so a retry has no second effect.
+    """A change that an operator may choose.
 
-    `form` adds the inputs that `run` reads.
+    Attributes:
+        effects: Sentences that say what will happen.
+        run: Makes the change. It takes the request id, so a retry has no second effect.
+        obstacle: Why the cluster would refuse the change now, or an empty text.
+        not_before: The time until which the cluster refuses the change.
+        grace: The time from the change to the erasure that it schedules.
+        withdraws: The version that callers can then no longer use.
     """
 
     label: str
-    effect: str
+    effects: Sequence[str]
     run: Callable[..., Awaitable[object]]
     dangerous: bool = False
-    form: Callable[[], Sequence[DisableableElement]] = tuple
+    obstacle: str = ""
+    not_before: datetime | None = None
+    grace: timedelta | None = None
+    withdraws: KeyVersion | None = None
 
 
-def of_key(client: AsyncClient, key: Key) -> list[Change]:
+def of_key(client: AsyncClient, key: Key, versions: Sequence[KeyVersion]) -> list[Change]:
     """What can be done to a whole key."""
     if key.state is KeyState.DELETED:
         return []
     if key.state is KeyState.DISABLED:
-        return [
-            Change(
-                "Enable", "Everybody whom policy allows can use the key again.", partial(client.enable_key, key)
-            )
+        outage = explain_outage(replace(key, state=KeyState.ENABLED), find_primary(key, versions))
+        effects = [
+            f"The key is enabled, but that is not enough. {outage}"
+            if outage
+            else "Everybody whom policy allows can use the key again."
         ]
-    primary = key.primary_version
-    found = [
-        Change(
-            "Rotate",
-            f"A new version is created and protects new data from now on. Data under version {primary} and "
-            "older ones stays readable.",
-            partial(client.rotate_key, key, expected_primary_version=primary),
-        ),
-        Change(
-            "Disable", "Nobody can use the key until it is enabled again.", partial(client.disable_key, key), True
-        ),
+        return [Change("Enable", effects, partial(client.enable_key, key))]
+    effects = ["Every call that uses the key fails until it is enabled again.", *_warn_of_leases(key)]
+    if scheduled := [each.version for each in versions if each.state is VersionState.DESTROY_SCHEDULED]:
+        effects.append(f"Calls then no longer postpone the erasure of {name_versions(scheduled)}.")
+    disable = Change("Disable", effects, partial(client.disable_key, key), dangerous=True)
+    if key.partner_id or (
+        key.protection and key.protection.rotation in (KeyRotation.FIXED, KeyRotation.BY_IMPORT)
+    ):
+        return [disable]
+    found = _list_rotations(client, key, versions)
+    if key.staged_version:
+        obstacle = f"Version {key.staged_version} is staged. Activate or abort it first."
+        return [*(replace(each, obstacle=obstacle) for each in found), disable]
+    effect = "A new version is created. It is not used until it is validated and activated."
+    return [*found, Change("Stage", [effect], partial(client.stage_version, key)), disable]
+
+
+def _list_rotations(client: AsyncClient, key: Key, versions: Sequence[KeyVersion]) -> list[Change]:
+    work = find_purpose(key).work
+    expected = key.primary_version
+    older = list(_describe_older(key, versions))
+    at_once = f"A new version is created, and is used for {work} from now on."
+    surprise = "Verifiers reject the new version's signatures until they have its public key."
+    if not key.lead_time:
+        effects = [at_once, *([surprise] if surprises_verifiers(key, None) else []), *older]
+        return [Change("Rotate", effects, partial(client.rotate_key, key, expected_primary_version=expected))]
+    lead_time = describe_period(key.lead_time)
+    later = f"The next version is published now, and is used for {work} after the lead time of {lead_time}."
+    outage = explain_outage(key, find_primary(key, versions))
+    gradual = partial(client.begin_rotation, key, expected_primary_version=expected)
+    immediate = partial(client.rotate_key, key, expected_primary_version=expected, immediately=True)
+    obstacle = f"{outage} Rotate immediately instead." if outage else ""
+    return [
+        Change("Rotate", [later, *older], gradual, obstacle=obstacle),
+        Change("Rotate immediately", [at_once, surprise, *older], immediate, dangerous=True),
     ]
-    if key.protection and key.protection.rotation in (KeyRotation.FIXED, KeyRotation.BY_IMPORT):
-        return found[1:]
-    if key.lead_time:
-        text = (
-            f"A new version replaces version {primary} now. Verifiers that do not know it reject its signatures."
-        )
-        now = partial(client.rotate_key, key, expected_primary_version=primary, immediately=True)
-        found[0] = Change("Rotate immediately", text, now, True)
-        text = f"The next version is published now, and signs after the lead time of {key.lead_time}."
-        found.insert(
-            0, Change("Rotate", text, partial(client.begin_rotation, key, expected_primary_version=primary))
-        )
-    if not key.staged_version:
-        text = "A new version is created. It protects nothing before it is validated and activated."
-        found.insert(-1, Change("Stage", text, partial(client.stage_version, key)))
-    return found
 
 
-def of_version(client: AsyncClient, key: Key, version: KeyVersion) -> list[Change]:
-    """What can be done to one version."""
-    number = version.version
+def _describe_older(key: Key, versions: Sequence[KeyVersion]) -> Iterator[str]:
+    purpose = find_purpose(key)
+    usable, unusable = split_versions(key, versions)
+    if usable:
+        names = name_versions([each.version for each in usable])
+        yield f"The {purpose.products} of {names} can still be {purpose.checked}."
+    if unusable:
+        names = name_unusable(key, unusable)
+        yield f"The {purpose.products} of {names} cannot be {purpose.checked}, now or afterwards."
+
+
+def _warn_of_leases(key: Key) -> list[str]:
+    return ["A client that holds a lease can go on until that lease ends."] if key.allow_leases else []
+
+
+def of_version(
+    client: AsyncClient, key: Key, versions: Sequence[KeyVersion], version: KeyVersion, nodes: Iterable[NodeStatus]
+) -> list[Change]:
+    """What can be done to one of a key's versions. The `nodes` tell the grace period."""
     match version.state:
-        case VersionState.PRE_ACTIVATION if version.staging is not None and version.staging.validate_time is None:
-            text = f"The cluster checks that a quorum of nodes can unwrap version {number}."
-            return [Change("Validate", text, partial(client.validate_version, version))]
         case VersionState.PRE_ACTIVATION:
-            text = f"Version {number} protects new data from now on, in place of version {key.primary_version}."
-            call = partial(client.activate_version, version, expected_primary_version=key.primary_version)
-            return [Change("Activate", text, call)]
+            return _of_staged(client, key, versions, version)
         case VersionState.ACTIVE | VersionState.DEACTIVATED:
-            text = f"Data under version {number} cannot be read until the version is enabled again."
-            return [Change("Disable", text, partial(client.disable_version, version), True)]
+            return [_disable(client, key, version)]
         case VersionState.SUSPENDED:
-            text = f"Data under version {number} can be read again."
-            ended = (
-                f"Version {number} is erased after the grace period. Data under it is then lost permanently; "
-                "until then you can restore it."
-            )
-            return [
-                Change("Enable", text, partial(client.enable_version, version)),
-                Change("Destroy", ended, partial(client.destroy_version, version), True),
-            ]
+            return [_enable(client, key, version), _destroy(client, key, versions, version, nodes)]
+        case VersionState.COMPROMISED:
+            return [_destroy(client, key, versions, version, nodes)]
         case VersionState.DESTROY_SCHEDULED:
-            text = f"Version {number} is not erased. It stays disabled."
-            return [Change("Restore", text, partial(client.restore_version, version))]
+            state = "compromised" if version.compromise_time else "disabled"
+            effect = f"Version {version.version} is not erased. It stays {state}."
+            return [Change("Restore", [effect], partial(client.restore_version, version))]
     return []
 
 
-def buttons(monitor: Monitor, changes: Sequence[Change], what: str, done: Callable[[], object]) -> None:
-    """A button for every change, each with its dialog. `done` is called after a change."""
-    for change in changes:
-        button = action_button(change.label, what, partial(confirm, monitor, change, what, done))
-        if change.dangerous:
-            button.props("color=negative")
+def _of_staged(client: AsyncClient, key: Key, versions: Sequence[KeyVersion], version: KeyVersion) -> list[Change]:
+    number = version.version
+    effects = [f"Version {number} is erased at once, without a grace period, and its number is not used again."]
+    if key.primary_version:
+        effects.append(f"Version {key.primary_version} stays the primary version.")
+    if version.partner:
+        effects.append(f"If {version.partner.partner_id} uses its copy, you cannot read what it protects.")
+    abort = Change("Abort", effects, partial(client.abort_version, version), dangerous=True)
+    staging = version.staging
+    if staging is not None and staging.validate_time is None:
+        effects = [f"The cluster checks that a quorum of nodes can unwrap version {number}. It is not used yet."]
+        if version.partner:
+            effects.append(
+                "This does not check that the partner has the same key; qkms keys validate --ticket does."
+            )
+        return [Change("Validate", effects, partial(client.validate_version, version)), abort]
+    replaced = f", in place of version {key.primary_version}" if key.primary_version else ""
+    effect = f"Version {number} is used for {find_purpose(key).work} from now on{replaced}."
+    activate = Change(
+        "Activate",
+        [effect, *_describe_older(key, versions)],
+        partial(client.activate_version, version, expected_primary_version=key.primary_version),
+        obstacle="The key is disabled. Enable it first." if key.state is KeyState.DISABLED else "",
+        not_before=staging.activate_after_time if staging else None,
+    )
+    return [activate, abort]
 
 
-def confirm(monitor: Monitor, change: Change, what: str, done: Callable[[], object]) -> None:
-    """Opens the dialog of a change. Its attempts share a request id until one is definitely refused."""
-    request_id = uuid4()
-    may_have_happened = False
+def _disable(client: AsyncClient, key: Key, version: KeyVersion) -> Change:
+    purpose = find_purpose(key)
+    number = version.version
+    effects = [
+        f"The {purpose.products} of version {number} cannot be {purpose.checked} until it is enabled again."
+    ]
+    if version.state is VersionState.ACTIVE:
+        effects.insert(
+            0,
+            f"Version {number} is the primary version. All {purpose.work} with this key fails until you enable "
+            "it again, or another version replaces it.",
+        )
+    effects += _warn_of_leases(key)
+    return Change("Disable", effects, partial(client.disable_version, version), dangerous=True, withdraws=version)
 
-    async def run() -> None:
-        nonlocal request_id, may_have_happened
-        for element in (button, *inputs):
-            element.disable()
-        error_label.set_text("")
-        try:
-            await run_in_dialog(dialog, waiting, partial(change.run, request_id=request_id))
-        except (QkmsError, ValueError) as error:
-            again = isinstance(error, QkmsError) and is_transient(error)
-            may_have_happened |= isinstance(error, QkmsError) and error.category is Category.UNANSWERED
-            error_label.set_text(f"{error} Try again: the change happens only once." if again else str(error))
-            button.set_enabled(again or bool(inputs))
-            if not may_have_happened:  # otherwise a retry must be the same request
-                request_id = request_id if again else uuid4()
-                for element in inputs:
-                    element.enable()
-        else:
-            dialog.close()
-            done()
 
-    with open_dialog(f"{change.label} {what}?") as dialog:
-        ui.label(change.effect)
-        inputs = change.form()
-        follow(lambda: f"Request {request_id}", lambda text: ui.label(text).classes("text-caption opacity-70"))
-        warning = "Writes have stopped: this cannot succeed until the cluster has a quorum again."
-        follow(lambda: monitor.writes_stopped, lambda stopped: problem(warning) if stopped else None)
-        waiting = ui.label().classes("w-full qk-wrap").props('aria-live="polite"')
-        error_label = problem("")
-        with ui.row().classes("w-full justify-end"):
-            ui.button("Cancel", on_click=dialog.close).props("flat no-caps")
-            colour = "negative" if change.dangerous else "primary"
-            button = ui.button(change.label, on_click=run).props(f"color={colour} no-caps")
-            if not inputs:
-                button.props("autofocus")
+def _enable(client: AsyncClient, key: Key, version: KeyVersion) -> Change:
+    purpose = find_purpose(key)
+    number = version.version
+    if key.state is KeyState.DISABLED:
+        effects = [f"Version {number} is enabled, but nobody can use it while the whole key is disabled."]
+    elif number < key.min_decrypt_version:
+        effects = [
+            f"Version {number} is enabled, but stays unusable: the key's minimum is {key.min_decrypt_version}."
+        ]
+    else:
+        effects = [f"The {purpose.products} of version {number} can be {purpose.checked} again."]
+        if number == key.primary_version:
+            effects.append(
+                f"As the primary version, it is used for {purpose.work} again, unless it was deactivated."
+            )
+    return Change("Enable", effects, partial(client.enable_version, version))
+
+
+def _destroy(
+    client: AsyncClient, key: Key, versions: Sequence[KeyVersion], version: KeyVersion, nodes: Iterable[NodeStatus]
+) -> Change:
+    primary = find_primary(key, versions)
+    is_old = (
+        key.state is KeyState.ENABLED
+        and primary is not None
+        and primary != version
+        and primary.state not in _ENDED
+    )
+    graces = sorted({grace for node in nodes if (grace := predict_grace(node, is_old=is_old)) is not None})
+    periods = " or ".join(describe_period(grace) or "0 seconds" for grace in graces)
+    if not graces:
+        first = "is erased after a grace period that is unknown, because no node has reported its settings."
+    elif len(graces) > 1:
+        first = f"is erased after a grace period of {periods}, depending on the node that takes the call."
+    else:
+        first = f"is erased after a grace period of {periods}." if graces[0] else "is erased at once."
+    effects = [f"Version {version.version} {first}", f"After the erasure, {describe_loss(key.algorithm)}."]
+    if graces and graces[0]:
+        postponed = (
+            ", and each call for it begins the grace period again" if is_old and graces[0] >= LONG_GRACE else ""
+        )
+        effects.append(f"Until then you can restore it{postponed}.")
+    if version.version == key.primary_version:
+        effects.append(f"It is the primary version, so {find_purpose(key).work} fails until another replaces it.")
+    is_locked = key.protection is not None and key.protection.deletion is KeyDeletion.LOCKED
+    return Change(
+        "Destroy",
+        effects,
+        partial(client.destroy_version, version),
+        dangerous=True,
+        obstacle="The key is protected from deletion. Lift that with qkms keys update first." if is_locked else "",
+        grace=graces[0] if graces else None,
+        withdraws=version,
+    )
+
+
+def predict_grace(node: NodeStatus, *, is_old: bool) -> timedelta | None:
+    """Returns the grace period that a node would choose, or None if it does not report its settings.
+
+    `is_old` is true for an old version of a key in use. The rule is that of the ledger's `choose_grace`, which
+    nodes of 0.12.0 lack.
+    """
+    value = node.settings.get(_GRACE_SETTING, "")
+    if node.witness or not value.isdecimal():
+        return None
+    configured = timedelta(milliseconds=int(value))
+    is_long = is_old and configured >= DAY and not node.version.startswith("0.12.")
+    return max(configured, LONG_GRACE) if is_long else configured

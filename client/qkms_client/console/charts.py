@@ -7,6 +7,7 @@ from typing import Any
 
 from nicegui import ui
 
+from qkms_client.console.address import get_address
 from qkms_client.console.monitor import POLL_INTERVAL_S
 from qkms_client.console.series import Point, Series
 
@@ -43,9 +44,12 @@ class Panel:
 
 def add_chart(title: str, panels: Sequence[Panel], read: Callable[[], Series | None]) -> None:
     """Adds panels above one time axis, which follow the series that `read` returns."""
+    address = get_address()
     with ui.row().classes("w-full items-center justify-between"):
         ui.label(title).classes("text-h6").props('role="heading" aria-level="2"')
-        minutes = ui.toggle(RANGES, value=min(RANGES)).props('no-caps unelevated aria-label="time range"')
+        minutes = ui.toggle(RANGES, value=address.choose("minutes", RANGES)).props(
+            'no-caps unelevated aria-label="time range"'
+        )
     chart = ui.echart(_build_options(panels), renderer="svg").classes("w-full")
     chart.style(f"height: {_TOP + _ROW * len(panels)}px")
     curves = [curve for panel in panels for curve in panel.curves]
@@ -69,6 +73,7 @@ def add_chart(title: str, panels: Sequence[Panel], read: Callable[[], Series | N
 
     update()
     minutes.on_value_change(update)
+    minutes.on_value_change(lambda: address.update({"minutes": minutes.value}))
     ui.timer(POLL_INTERVAL_S, update)
 
 

@@ -10,8 +10,9 @@ from qkms_client.console.charts import Curve, Panel
 from qkms_client.console.layout import heading, listing, page_layout, shown
 from qkms_client.console.live import Live, follow
 from qkms_client.console.monitor import Monitor
-from qkms_client.console.view import View
+from qkms_client.console.view import NOT_RESPONDING, View
 from qkms_client.descriptions.roots import name_epochs
+from qkms_client.errors import Category, QkmsError
 from qkms_client.types import HistoryCause, Member, NodeStatus, Role
 from qkms_client.types.roots import RecoveryInfo
 from qkms_client.verdict.checks import describe_duration
@@ -38,7 +39,10 @@ def add_page(monitor: Monitor) -> None:
     def cluster_page() -> None:
         with page_layout("/cluster", monitor):
             heading("Members")
-            follow(lambda: list_members(monitor), lambda rows: listing(_COLUMNS, rows, is_bad=_is_dead))
+            follow(
+                lambda: list_members(monitor),
+                lambda rows: listing(_COLUMNS, rows, is_bad=_is_dead, unwrapped=("member", "site")),
+            )
             heading("Backups and history")
             follow(lambda: describe_past(monitor, datetime.now(UTC)), lambda texts: [*map(ui.label, texts)])
             Live(monitor, monitor.client.get_recovery, _show_recovery)
@@ -60,16 +64,21 @@ def list_members(view: View) -> list[tuple[object, ...]]:
     """A row for each member; while no node responds, for each that is polled."""
     found = survey(view.nodes)
     if found is None:
-        return [
-            (node, "", "", "no response" if node in view.nodes else "waiting", "", "", "", view.nodes.get(node))
-            for node in view.asked
-        ]
+        return [(node, "", "", _name_silence(view, node), "", "", "", view.nodes.get(node)) for node in view.asked]
     conditions = {member.id: member.condition for member in found.members}
     return [_describe_member(view, member, conditions[member.id]) for member in found.reference.members]
 
 
+def _name_silence(view: View, node: str) -> str:
+    if (error := view.nodes.get(node)) is None:
+        return "waiting"
+    return (
+        "status denied" if isinstance(error, QkmsError) and error.category is Category.DENIED else NOT_RESPONDING
+    )
+
+
 def _is_dead(row: Sequence[object]) -> bool:
-    return row[_COLUMNS.index("state")] in ("no response", "another history")
+    return row[_COLUMNS.index("state")] in (NOT_RESPONDING, "another history")
 
 
 def describe_past(view: View, now: datetime) -> list[str]:
@@ -108,7 +117,8 @@ def _describe_member(view: View, member: Member, condition: Condition) -> tuple[
     ]
     state, step = _describe_state(member, condition, status)
     version, expiry = (status.version, status.certificate_expire_time) if status else (None, None)
-    return member.id, member.site, roles, state, member.behind, version, expiry, member.trouble or step
+    behind = None if state == NOT_RESPONDING else view.count_behind(member.id)
+    return member.id, member.site, roles, state, behind, version, expiry, member.trouble or step
 
 
 def _describe_state(member: Member, condition: Condition, status: NodeStatus | None) -> tuple[str, str]:
@@ -117,8 +127,8 @@ def _describe_state(member: Member, condition: Condition, status: NodeStatus | N
         return "another history", "see the alarm above"
     if status is None:
         if condition is Condition.UNREACHED:
-            return "connected to its peers, no response here", ""
-        return "not joined" if condition is Condition.NOT_JOINED else "no response", "start it, or see its log"
+            return f"{NOT_RESPONDING} here, but connected to its peers", ""
+        return "not joined" if condition is Condition.NOT_JOINED else NOT_RESPONDING, "start it, or see its log"
     if status.seal is not None and status.seal.sealed and not member.witness:
         return "sealed", f"qkms unseal --node {member.id}"
     return "running" if has_quorum(status) else "running, without a quorum", next(iter(status.warnings), "")

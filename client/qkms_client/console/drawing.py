@@ -1,5 +1,6 @@
 """Colours and texts of links. Pure."""
 
+from qkms_client.descriptions.links import format_rate, percent
 from qkms_client.types import AlarmSeverity, Link, LinkState
 
 GOOD = "var(--qk-good)"
@@ -29,19 +30,7 @@ def rank_link(link: Link) -> tuple[int, bool]:
     return BEST_FIRST.index(link_colour(link)), link.state is not LinkState.UP
 
 
-def link_text(link: Link, *, short: bool = False) -> str:
-    """QBER, key rate and fill level."""
-    if link.state is not LinkState.UP:
-        return link.state_name.lower().replace("_", " ")
-    parts = [f"QBER {link.qber:.1%}" if link.qber is not None else "QBER unknown"]
-    parts.append(rate_text(link.skr))
-    if link.fill is not None:
-        parts.append(f"{link.fill:.0%} full" if short else f"store {link.fill:.0%} full")
-    return ", ".join(parts)
-
-
-def rate_text(bps: float | None) -> str:
-    """A key rate."""
-    if bps is None:
-        return "rate unknown"
-    return f"{bps / 1000:.1f} kbit/s" if bps >= 1000 else f"{bps:.0f} bit/s"
+def describe_figures(link: Link) -> list[str]:
+    """Returns the QBER, and the key rate and fill level if they are known."""
+    fill = None if link.fill is None else f"fill {link.fill:.0%}"
+    return [f"QBER {percent(link.qber) or 'unknown'}", *filter(None, (format_rate(link.skr), fill))]

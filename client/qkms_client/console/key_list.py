@@ -2,34 +2,35 @@
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from nicegui import ui
 
 from qkms.plurals import count_of
-from qkms_client.console.layout import MAX_ROWS, PAGE, first, page_layout, shown
+from qkms_client.console.address import get_address
+from qkms_client.console.key_states import explain_outage, find_primary, name_grade, name_key_state
+from qkms_client.console.layout import MAX_ROWS, PAGE, define_column, first, page_layout, shown
 from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
 from qkms_client.console.new_key import open_new_key_dialog
-from qkms_client.descriptions.keys import describe_required_grade, describe_state, is_fixed, name_deletion
+from qkms_client.descriptions.inventory import COLUMNS
+from qkms_client.descriptions.keys import describe_required_grade, is_fixed, name_deletion, name_quantum_safety
 from qkms_client.errors import QkmsError
-from qkms_client.types import Key, KeyState, VersionState
+from qkms_client.types import Key, KeyState, KeyVersion, VersionState
 
 _LINK = """<q-td :props="props">
   <a :href="'/keys/' + encodeURIComponent(props.value)">{{ props.value }}</a>
 </q-td>"""
-_COLUMNS = (
-    "key",
-    "algorithm",
-    "state",
-    "version",
-    "grade",
-    "required grade",
-    "deletion",
-    "next rotation",
-    "labels",
-)
-_Listing = tuple[int, list[dict[str, str]]]
-"""How many keys were found, and the rows of one page."""
+_STATES = {"": "not deleted"} | {state.name.lower(): state.name.lower() for state in KeyState if state}
+
+
+@dataclass(frozen=True)
+class _Listing:
+    """How many keys were found, and the number and rows of one page."""
+
+    total: int
+    page: int
+    rows: list[dict[str, object]]
 
 
 def add_page(monitor: Monitor) -> None:
@@ -37,92 +38,108 @@ def add_page(monitor: Monitor) -> None:
 
     @ui.page("/keys")
     def keys_page() -> None:
-        grades = _Grades(monitor)
+        address = get_address()
+        primaries = _Primaries(monitor)
+
+        def read_view() -> tuple[str, str, int]:
+            return address.get("prefix"), address.choose("state", _STATES), address.get_number("page")
 
         async def fetch() -> _Listing:
-            prefix = (search.value or "").strip().removeprefix("keys/")
-            keys = await first(
-                monitor.client.list_keys(
-                    prefix=prefix, state=state.value, page_size=MAX_ROWS, consistency=monitor.consistency
-                )
+            prefix, state, page = read_view()
+            found = monitor.client.list_keys(
+                prefix=prefix.strip().removeprefix("keys/"),
+                state=KeyState[state.upper()] if state else None,
+                page_size=MAX_ROWS,
+                consistency=monitor.consistency,
             )
-            visible = keys[((pages.value or 1) - 1) * PAGE :][:PAGE]
-            return len(keys), list(map(_describe, visible, await grades.fetch(visible)))
+            keys = await first(found)
+            page = min(page, _count_pages(len(keys)))
+            visible = keys[(page - 1) * PAGE :][:PAGE]
+            return _Listing(len(keys), page, list(map(_describe, visible, await primaries.fetch(visible))))
 
         def draw(found: _Listing) -> None:
-            total, rows = found
-            pages.max = max(1, -(-total // PAGE))
-            pages.set_value(min(pages.value or 1, pages.max))
-            pages.set_visibility(total > PAGE)
-            counted = count_of(total, "key")
-            count.set_text(f"the first {counted}; search for the others" if total == MAX_ROWS else counted)
-            if rows:
-                titles = [{"name": name, "label": name, "field": name, "align": "left"} for name in _COLUMNS]
-                table = ui.table(rows=rows, columns=titles, row_key="key").props("flat dense").classes("w-full")
+            counted = count_of(found.total, "key") if found.total else "No key that you may see matches."
+            is_cut = found.total == MAX_ROWS
+            ui.label(f"the first {counted}; search for the others" if is_cut else counted).classes("opacity-70")
+            if found.rows:
+                names = [name for name in found.rows[0] if name != "bad"]
+                titles = [define_column(name, name) for name in names]
+                table = (
+                    ui.table(rows=found.rows, columns=titles, row_key="key").props("flat dense").classes("w-full")
+                )
+                table.props[":table-row-class-fn"] = "row => row.bad ? 'qk-row-bad' : ''"
                 table.add_slot("body-cell-key", _LINK)
+            if found.total > PAGE:
+                pages = ui.pagination(1, _count_pages(found.total), direction_links=True, value=found.page)
+                pages.on_value_change(lambda: address.update({"page": pages.value}))
 
         with page_layout("/keys", monitor):
-            with ui.row().classes("items-center w-full"):
-                search = ui.input("Name begins with").props("outlined dense autofocus clearable")
-                states = {None: "any state"} | {state: state.name.lower() for state in KeyState if state}
-                state = ui.select(states, value=None).props("outlined dense").props('aria-label="state"')
-                count = ui.label().classes("opacity-70")
+            with ui.row().classes("items-center w-full gap-2"):
+                search = ui.input("Name begins with", value=address.get("prefix"))
+                search.props("outlined dense autofocus clearable")
+                search.on_value_change(lambda: address.update({"prefix": search.value, "page": ""}, replaces=True))
+                state = ui.select(_STATES, value=address.choose("state", _STATES))
+                state.props('outlined dense aria-label="state"')
+                state.on_value_change(lambda: address.update({"state": state.value, "page": ""}))
                 ui.space()
                 ui.button("Create a key", on_click=lambda: open_new_key_dialog(monitor)).props("no-caps")
-            Live(monitor, fetch, draw, lambda: (search.value, state.value, pages.value))
-            pages = ui.pagination(1, 1, direction_links=True)
-            pages.set_visibility(False)
+            Live(monitor, fetch, draw, read_view)
 
 
-class _Grades:
-    """The grades of primary versions. Each costs a call, so only those of visible keys are read, and kept."""
+def _count_pages(total: int) -> int:
+    return max(1, -(-total // PAGE))
+
+
+class _Primaries:
+    """The primary versions of keys. Each costs a call, so only those of visible keys are read, and kept."""
 
     def __init__(self, monitor: Monitor) -> None:
         self._monitor = monitor
-        self._known: dict[object, str] = {}
+        self._known: dict[object, KeyVersion | None] = {}
 
-    async def fetch(self, keys: Sequence[Key]) -> list[str]:
+    async def fetch(self, keys: Sequence[Key]) -> list[KeyVersion | None]:
+        """Returns None for a key whose primary version is missing or cannot be read."""
         status = self._monitor.reference
         # Rewrapping to another root epoch may lower a grade.
         epochs = tuple((use.epoch, use.version_count) for use in status.epoch_uses) if status else ()
         wrapping = epochs if len(epochs) > 1 else tuple(epoch for epoch, _ in epochs)
         slots = asyncio.Semaphore(5)
 
-        async def fetch_one(key: Key) -> str:
+        async def fetch_one(key: Key) -> KeyVersion | None:
             name = key.name, key.revision, wrapping
             if name not in self._known:
                 async with slots:
                     try:
                         self._known[name] = await self._read(key)
                     except QkmsError:
-                        return "unknown"
+                        return None
             return self._known[name]
 
         return await asyncio.gather(*map(fetch_one, keys))
 
-    async def _read(self, key: Key) -> str:
-        if not key.primary_version:
-            return ""
-        for states in ((VersionState.ACTIVE,), ()):
-            versions = await self._monitor.client.list_versions(
-                key, states=states, consistency=self._monitor.consistency
-            )
-            for version in versions:
-                if version.version == key.primary_version:
-                    return str(version.grade)
-        return ""
+    async def _read(self, key: Key) -> KeyVersion | None:
+        monitor = self._monitor
+        for states in ((VersionState.ACTIVE,), ()) if key.primary_version else ():
+            versions = await monitor.client.list_versions(key, states=states, consistency=monitor.consistency)
+            if primary := find_primary(key, versions):
+                return primary
+        return None
 
 
-def _describe(key: Key, grade: str) -> dict[str, str]:
-    cells = (
-        key.key_id,
-        key.algorithm,
-        describe_state(key).lower(),
-        str(key.primary_version or ""),
-        grade,
-        describe_required_grade(key),
-        name_deletion(key.protection.deletion) if key.protection else "",
-        "never" if is_fixed(key) else shown(key.next_rotation_time),
-        ", ".join(f"{name}={value}" for name, value in key.labels.items()),
-    )
-    return dict(zip(_COLUMNS, cells, strict=True))
+def _describe(key: Key, primary: KeyVersion | None) -> dict[str, object]:
+    return {
+        "key": key.key_id,
+        "state": name_key_state(key, primary),
+        "algorithm": key.algorithm,
+        "quantum-safe": name_quantum_safety(key),
+        "grade": name_grade(key, primary.grade) if primary else "unknown" if key.primary_version else "",
+        "required grade": describe_required_grade(key),
+        "primary": shown(key.primary_version or None),
+        "since": shown(key.primary_time and key.primary_time.date()),
+        "next rotation": "never"
+        if is_fixed(key)
+        else shown(key.next_rotation_time and key.next_rotation_time.date()),
+        "deletion": name_deletion(key.protection.deletion) if key.protection else "",
+        "labels": COLUMNS["labels"](key),
+        "bad": key.state is KeyState.ENABLED and bool(explain_outage(key, primary)),
+    }

@@ -3,28 +3,32 @@
 import base64
 import binascii
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 from nicegui import ui
 
+from qkms_client.aio.client import AsyncClient
 from qkms_client.console.approvals import run_in_dialog
-from qkms_client.console.layout import action_button, open_dialog
+from qkms_client.console.key_states import name_grade, name_unusable, split_versions
+from qkms_client.console.layout import action_button, caption, open_dialog
 from qkms_client.console.monitor import Monitor
-from qkms_client.errors import QkmsError
+from qkms_client.errors import CiphertextRejected, QkmsError
 from qkms_client.types import Key, PublicKeyFormat
 from qkms_client.types.algorithms import PUBLIC_KEY_ENCRYPTION
+from qkms_client.types.secret import Decrypted
 
 _COPY = """() => navigator.clipboard.writeText(getElement(%d).inputValue)
   .then(() => emit(true), () => emit(false))"""
 
 
-def parse_context(text: str) -> dict[str, str]:
+def parse_pairs(text: str, what: str) -> dict[str, str]:
     """Reads a pair NAME=VALUE from each line. Raises ValueError."""
     context: dict[str, str] = {}
     for number, line in enumerate(text.splitlines(), start=1):
         name, equals, value = line.partition("=")
         if line.strip() and (not equals or name in context):
-            raise ValueError(f"Line {number} of the context must be NAME=VALUE, with a name of its own.")
+            raise ValueError(f"Line {number} of the {what} must be NAME=VALUE, with a name of its own.")
         if equals:
             context[name] = value
     return context
@@ -43,30 +47,47 @@ def add_public_key_button(monitor: Monitor, key: Key, version: int) -> None:
 def _open_encryption(monitor: Monitor, key: Key) -> None:
     client = monitor.client
     is_rsa = key.algorithm in PUBLIC_KEY_ENCRYPTION
-    versions: dict[str, int] = {}  # a ciphertext of RSA-OAEP does not name its version
+    versions: dict[bytes, int] = {}  # a ciphertext of RSA-OAEP does not name its version
 
     async def encrypt() -> str:
         ciphertext.set_value("")
-        made = await client.encrypt(key, plaintext.value.encode(), context=parse_context(context.value))
+        made = await client.encrypt(key, plaintext.value.encode(), context=parse_pairs(context.value, "context"))
         ciphertext.set_value(base64.b64encode(made.ciphertext).decode())
-        versions[ciphertext.value] = made.version
-        return f"Encrypted with version {made.version}, grade {made.grade}."
+        versions[made.ciphertext] = made.version
+        return f"Encrypted with version {made.version}, grade {name_grade(key, made.grade)}."
 
     async def decrypt() -> str:
         try:
             data = base64.b64decode("".join(ciphertext.value.split()), validate=True)
         except (binascii.Error, ValueError):
             raise ValueError("The ciphertext is not base64.") from None
-        version = versions.get(ciphertext.value, key.primary_version) if is_rsa else None
-        opened = await client.decrypt(key, data, version=version, context=parse_context(context.value))
-        return f"Decrypted with version {opened.version}: {opened.plaintext.decode(errors='backslashreplace')}"
+        if is_rsa and data not in versions:
+            opened = await _try_versions(client, key, data)
+        else:
+            pairs = parse_pairs(context.value, "context")
+            opened = await client.decrypt(key, data, version=versions[data] if is_rsa else None, context=pairs)
+        try:
+            decrypted.set_text(opened.plaintext.decode())
+        except UnicodeDecodeError:
+            decrypted.set_text(base64.b64encode(opened.plaintext).decode())
+            return f"Decrypted with version {opened.version}. It is not text in UTF-8, so here it is in base64:"
+        return f"Decrypted with version {opened.version}{':' if opened.plaintext else '. The plaintext is empty.'}"
+
+    def forget() -> None:
+        result.classes(remove="text-negative").set_text("")
+        decrypted.set_text("")
 
     async def show(call: Callable[[], Awaitable[str]]) -> None:
-        result.classes(remove="text-negative").set_text("Waiting for the cluster…")
+        forget()
+        result.set_text("Waiting for the cluster…")
+        for element in (*fields, *actions):  # so that the result belongs to what they show
+            element.disable()
         try:
             result.set_text(await run_in_dialog(dialog, result, call))
         except (QkmsError, ValueError) as error:
             result.classes("text-negative").set_text(str(error))
+        for element in (*fields, *actions):
+            element.enable()
 
     with open_dialog(f"Try an encryption with {key.key_id}") as dialog:
         ui.label("These are real calls, with your permissions, and the audit log records them.")
@@ -74,12 +95,30 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
         context = _add_text("Context: NAME=VALUE on each line", "\n".join(f"{n}=" for n in key.required_context))
         context.set_visibility(not is_rsa)
         ciphertext = _add_text("Ciphertext in base64").classes("qk-code")
+        if is_rsa:
+            caption("A ciphertext of RSA-OAEP names no version, so Decrypt tries each, the newest first.")
+        fields = [field.on_value_change(forget) for field in (plaintext, context, ciphertext)]
         result = ui.label().classes("w-full qk-wrap").props('role="status"')
+        decrypted = ui.label().classes("qk-verbatim")
+        decrypted.bind_visibility_from(decrypted, "text", backward=bool)
         with ui.row().classes("w-full justify-end"):
             ui.button("Close", on_click=dialog.close).props("flat no-caps")
-            _add_copy_button(ciphertext, "Copy ciphertext", result).props("outline")
-            ui.button("Decrypt", on_click=partial(show, decrypt)).props("outline no-caps")
-            ui.button("Encrypt", on_click=partial(show, encrypt)).props("no-caps")
+            _add_copy_button(ciphertext, "Copy ciphertext").props("outline")
+            actions = [
+                ui.button("Decrypt", on_click=partial(show, decrypt)).props("outline no-caps"),
+                ui.button("Encrypt", on_click=partial(show, encrypt)).props("no-caps"),
+            ]
+
+
+async def _try_versions(client: AsyncClient, key: Key, ciphertext: bytes) -> Decrypted:
+    """Decrypts with the newest version that can. Raises QkmsError, or ValueError if none can."""
+    key = await client.get_key(key.key_id)
+    usable, unusable = split_versions(key, await client.list_versions(key))
+    for version in reversed(usable):
+        with suppress(CiphertextRejected):
+            return await client.decrypt(key, ciphertext, version=version.version)
+    doubt = f"It may belong to {name_unusable(key, unusable)}. Otherwise it" if unusable else "It"
+    raise ValueError(f"No usable version decrypts this ciphertext. {doubt} is of another key, or was altered.")
 
 
 async def _open_public_key(monitor: Monitor, key: Key, version: int) -> None:
@@ -88,7 +127,7 @@ async def _open_public_key(monitor: Monitor, key: Key, version: int) -> None:
         result = ui.label("Waiting for the cluster…").props('role="status"')
         with ui.row().classes("w-full justify-end"):
             ui.button("Close", on_click=dialog.close).props("flat no-caps")
-            copy = _add_copy_button(text, "Copy", result)
+            copy = _add_copy_button(text, "Copy")
             copy.disable()
     try:
         public = await monitor.client.get_public_key(key, version=version)
@@ -105,13 +144,11 @@ def _add_text(label: str, value: str = "") -> ui.textarea:
     return ui.textarea(label, value=value).props("outlined dense rows=2 spellcheck=false").classes("w-full")
 
 
-def _add_copy_button(source: ui.textarea, label: str, result: ui.label) -> ui.button:
+def _add_copy_button(source: ui.textarea, label: str) -> ui.button:
     """Adds a button that copies the text of `source`.
 
     The copying runs in the browser, because some browsers allow it only while they handle the click.
     """
     texts = {True: "Copied.", False: "The browser refused to copy: select the text instead."}
     button = ui.button(label).props("no-caps")
-    return button.on(
-        "click", lambda event: result.set_text(texts[event.args is True]), js_handler=_COPY % source.id
-    )
+    return button.on("click", lambda event: ui.notify(texts[event.args is True]), js_handler=_COPY % source.id)

@@ -8,7 +8,9 @@ from typing import Any, TypeVar
 from nicegui import ui
 
 from qkms.cli.times import format_time
+from qkms_client.console.address import get_address, reload_on_back
 from qkms_client.console.banner import add_banner
+from qkms_client.console.disconnection import add_disconnection_notice
 from qkms_client.console.live import follow
 from qkms_client.console.monitor import Monitor
 
@@ -27,6 +29,13 @@ body.body--dark { --qk-good: #4cae7b; --qk-soft: #4b78a3; --qk-warn: #e0a040; --
   --qk-old: #55718d; --qk-node: #5aa0e0; --qk-paper: #121212; --qk-ink: #e4eaf1; --qk-root: #c39bf0 }
 .qk-figure svg { width: 100%; height: auto }
 .qk-figure text { fill: var(--qk-ink); font: 13px system-ui, sans-serif }
+.qk-wide { overflow-x: auto } .qk-narrow { display: none; max-width: 440px }
+@media (max-width: 860px) { .qk-wide { display: none } .qk-narrow { display: block } }
+.qk-timeline text { fill: var(--qk-ink); font: 13px system-ui, sans-serif }
+.qk-stale { opacity: .45; filter: grayscale(1) }
+.qk-verbatim { white-space: pre-wrap; overflow-wrap: anywhere; font-family: monospace; width: 100%;
+  padding: .5rem; border: 1px solid var(--qk-off); border-radius: .3rem; max-height: 40vh; overflow-y: auto }
+.qk-field { flex: 1 1 10rem } .text-negative, .qk-verdict { overflow-wrap: anywhere }
 .nicegui-content { max-width: 1200px; margin: 0 auto; width: 100% }
 nav a { color: white; text-decoration: none; padding: .3rem .6rem; border-radius: .3rem }
 nav a[aria-current] { background: rgba(255, 255, 255, .25); font-weight: 600 }
@@ -43,6 +52,17 @@ nav a[aria-current] { background: rgba(255, 255, 255, .25); font-weight: 600 }
 .qk-alarms .qk-severity { display: inline-block; min-width: 4.2rem; color: var(--qk-tone); font-weight: 600 }
 .qk-short { white-space: nowrap; overflow: hidden; text-overflow: ellipsis }
 .qk-row-bad { background: color-mix(in srgb, var(--qk-bad) 16%, transparent); font-weight: 600 }
+.qk-row-bad td { background: none }
+@media (max-width: 600px) {
+  .q-table thead, .q-table td:empty { display: none }
+  .q-table, .q-table tbody { display: block }
+  .q-table tr { display: flex; flex-wrap: wrap; gap: 0 1rem; height: auto; padding: .4rem;
+    border-bottom: 1px solid var(--qk-off) }
+  .q-table td { height: auto; padding: 0; border: 0; white-space: normal; overflow-wrap: anywhere }
+  .q-table td::before { content: var(--qk-column) " "; position: static; background: none; opacity: .6;
+    font-weight: 400 }
+}
+.qk-version { padding-top: .4rem; border-top: 1px solid color-mix(in srgb, var(--qk-off) 40%, transparent) }
 .qk-swatch { width: 18px; height: 8px; border-radius: 2px }
 .qk-code textarea { font-family: monospace; font-size: 12px; word-break: break-all }
 a:focus-visible, button:focus-visible { outline: 3px solid var(--qk-warn); outline-offset: 2px }
@@ -57,6 +77,8 @@ def page_layout(path: str, monitor: Monitor) -> Iterator[None]:
     """A page with the navigation and the verdict; the block adds its content."""
     ui.colors(primary="#1f5f99")
     ui.add_css(STYLE)
+    add_disconnection_notice()
+    reload_on_back()
     with ui.header().classes("items-center q-py-sm"):
         ui.label("qkms").classes("text-h6 q-mr-md")
         with ui.element("nav").classes("row items-center"):
@@ -74,6 +96,19 @@ def page_layout(path: str, monitor: Monitor) -> Iterator[None]:
 def heading(text: str) -> None:
     """A heading inside a page."""
     ui.label(text).classes("text-h6 q-mt-sm").props('role="heading" aria-level="2"')
+
+
+def notice(tone: str, title: str, *texts: str) -> None:
+    """A coloured box. `tone` is good, warn, bad or off."""
+    with ui.element("div").classes(f"qk-verdict qk-{tone}"):
+        ui.label(title).classes("text-weight-bold")
+        for text in texts:
+            ui.label(text)
+
+
+def caption(text: str) -> None:
+    """A remark in small print."""
+    ui.label(text).classes("text-caption opacity-70 qk-wrap")
 
 
 def legend(colours: Mapping[str, str], text: str) -> None:
@@ -111,25 +146,62 @@ def listing(
     sortable: bool = True,
     unwrapped: Sequence[str] = (),
     is_bad: Callable[[Sequence[object]], bool] = lambda _: False,
+    place: str = "",
 ) -> None:
-    """A table; the cells are text. Rows for which `is_bad` holds are red. `unwrapped` columns keep one line."""
+    """A table whose cells are text.
+
+    Args:
+        unwrapped: The columns that keep one line.
+        is_bad: Selects the rows that are red.
+        place: The name under which the address holds the table's page and order.
+    """
     if not rows:
         if empty:
             ui.label(empty).classes("opacity-70")
         return
     names = [str(number) for number in range(len(columns))]
     titles = [
-        {"name": name, "label": column, "field": name, "align": "left", "sortable": sortable}
-        | ({"style": "white-space: nowrap"} if column in unwrapped else {})
+        define_column(name, column, sortable=sortable, wraps=column not in unwrapped)
         for name, column in zip(names, columns, strict=True)
     ]
     cells = [
         {"id": number, "bad": is_bad(row), **{name: shown(cell) for name, cell in zip(names, row, strict=True)}}
         for number, row in enumerate(rows)
     ]
-    table = ui.table(rows=cells, columns=titles, row_key="id", pagination=PAGE if len(cells) > PAGE else None)
+    table = ui.table(rows=cells, columns=titles, row_key="id", pagination=PAGE)
+    table.props["hide-pagination"] = len(cells) <= PAGE
     table.props("flat dense wrap-cells").classes("w-full")
     table.props[":table-row-class-fn"] = "row => row.bad ? 'qk-row-bad' : ''"
+    if place:
+        keep_place(table, place)
+
+
+def define_column(field: str, label: str, *, sortable: bool = False, wraps: bool = True) -> dict[str, object]:
+    """Returns a column of a table. A narrow window has no headings, and shows the label in each cell instead."""
+    style = f"--qk-column: '{label}'" + ("" if wraps else "; white-space: nowrap")
+    return {"name": field, "label": label, "field": field, "align": "left", "sortable": sortable, "style": style}
+
+
+def keep_place(table: ui.table, place: str) -> None:
+    """Opens a table at the page and in the order that the address holds, and keeps the address up to date."""
+    address = get_address()
+    order = address.get(f"{place}-order")
+    table.props["rows-per-page-options"] = [PAGE]
+    table.props["pagination"] = {
+        "rowsPerPage": PAGE,
+        "page": address.get_number(f"{place}-page"),
+        "sortBy": order.removeprefix("-") or None,
+        "descending": order.startswith("-"),
+    }
+
+    def save() -> None:
+        chosen = table.pagination
+        column = chosen.get("sortBy") or ""
+        page = chosen.get("page", 1)
+        order = f"-{column}" if column and chosen.get("descending") else column
+        address.update({f"{place}-page": page if page > 1 else "", f"{place}-order": order})
+
+    table.on_pagination_change(save)
 
 
 def shown(value: object) -> str:

@@ -6,7 +6,10 @@ from uuid import UUID
 from nicegui import ui
 from nicegui.elements.mixins.disableable_element import DisableableElement
 
-from qkms_client.console.changes import Change, confirm
+from qkms_client.console.change_dialog import confirm
+from qkms_client.console.changes import Change
+from qkms_client.console.key_tools import parse_pairs
+from qkms_client.console.layout import caption
 from qkms_client.console.monitor import Monitor
 from qkms_client.types import Algorithm, Grade
 
@@ -18,8 +21,8 @@ def open_new_key_dialog(monitor: Monitor) -> None:
     """Asks for the settings, creates the key, and opens its page."""
     form = _Form(monitor)
     effect = "Its first version is active at once. The command qkms keys create has more settings."
-    change = Change("Create", effect, form.create, form=form.add)
-    confirm(monitor, change, "a key", lambda: ui.navigate.to(f"/keys/{form.key_id}"))
+    change = Change("Create", [effect], form.create)
+    confirm(monitor, change, "a key", lambda: ui.navigate.to(f"/keys/{form.key_id}"), form=form.add)
 
 
 class _Form:
@@ -32,10 +35,12 @@ class _Form:
         self._algorithm = ui.select([*map(str, Algorithm)], value=str(Algorithm.AES_256_GCM), label="Algorithm")
         self._grade = ui.select(_GRADES, value=Grade.UNSPECIFIED, label="Required grade")
         self._days = ui.number("Days between rotations", placeholder="only on request").props("stack-label")
-        fields: list[DisableableElement] = [self._name, self._algorithm, self._grade, self._days]
+        self._labels = ui.textarea("Labels: NAME=VALUE on each line").props("rows=2")
+        fields: list[DisableableElement] = [self._name, self._algorithm, self._grade, self._days, self._labels]
         for field in fields:
             field.props("outlined dense").classes("w-full")
         self._protected = ui.checkbox("Protect from deletion")
+        caption("RSA, ECDSA and Ed25519 keys are not quantum-safe, whichever grade their root has.")
         return [*fields, self._protected]
 
     async def create(self, request_id: UUID) -> None:
@@ -48,6 +53,7 @@ class _Form:
             algorithm=self._algorithm.value,
             required_grade=self._grade.value or None,
             rotation_period=timedelta(days=days) if days else None,
+            labels=parse_pairs(self._labels.value, "labels"),
             deletion_protection=self._protected.value,
             request_id=request_id,
         )

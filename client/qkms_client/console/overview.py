@@ -7,6 +7,7 @@ from qkms_client.console import site_map
 from qkms_client.console.layout import heading, legend, listing, page_layout
 from qkms_client.console.live import follow
 from qkms_client.console.monitor import Monitor
+from qkms_client.console.narrow_map import draw_narrow_map
 from qkms_client.console.view import View
 from qkms_client.descriptions.roots import (
     COLUMNS,
@@ -25,12 +26,14 @@ def add_page(monitor: Monitor) -> None:
     @ui.page("/")
     def map_page() -> None:
         with page_layout("/", monitor):
-            picture = ui.html(sanitize=False).classes("w-full qk-figure")
+            wide = ui.html(sanitize=False).classes("w-full qk-figure qk-wide")
+            narrow = ui.html(sanitize=False).classes("w-full qk-figure qk-narrow")
             legend(site_map.COLOURS, site_map.LEGEND)
             heading("Root")
             follow(lambda: root_text(monitor), ui.label)
             follow(lambda: _read_path(monitor), _show_path)
-            follow(lambda: site_map.draw_map(monitor), picture.set_content)
+            follow(lambda: site_map.draw_map(monitor), wide.set_content)
+            follow(lambda: draw_narrow_map(monitor), narrow.set_content)
 
 
 def root_text(view: View) -> str:
@@ -62,7 +65,7 @@ def _show_path(path: tuple[RootEpoch | None, str]) -> None:
         return
     ui.label(describe_path(root))
     if root.path:
-        listing(COLUMNS, list(map(describe_hop, root.path)))
+        listing(COLUMNS, list(map(describe_hop, root.path)), unwrapped=COLUMNS[:2])
         ui.label(LEGEND).classes("text-caption opacity-70")
     if recovery_copy:
         ui.label(recovery_copy).classes("text-weight-medium")

@@ -5,11 +5,13 @@ from dataclasses import dataclass, field
 
 from qkms.access_patterns import PARTNERS
 from qkms_client.console.drawing import rank_link
+from qkms_client.descriptions.links import name_alarm
 from qkms_client.errors import QkmsError
 from qkms_client.types import AlarmSeverity, Link, LinkAlarm, NodeStatus, Topology
 from qkms_client.verdict.members import survey
 
 Pair = tuple[str, str]
+NOT_RESPONDING = "not responding"
 
 
 @dataclass(kw_only=True)
@@ -82,6 +84,34 @@ class View:
     def is_current(self, link: Link) -> bool:
         """Whether the node that reported a link has done so in its last poll."""
         return link.node_id not in self.link_errors
+
+    def name_state(self, link: Link) -> str:
+        """Returns a link's state as `qkms links` names it, or says that it is no longer known."""
+        return link.state_name if self.is_current(link) else f"unknown, last {link.state_name}"
+
+    def name_alarms(self, link: Link) -> list[str]:
+        """Returns the alarms of both ends of a link as `qkms links` names them, most severe first."""
+        pair = to_pair(link)
+        raised = [
+            (alarm, bool(each.kmes))
+            for node in pair
+            for each in self.reports.get(node, ())
+            if to_pair(each) == pair and (self.is_current(each) or each is link)
+            for alarm in each.alarms
+            if alarm.severity > AlarmSeverity.CLEARED
+        ]
+        raised.sort(key=lambda each: -each[0].severity)
+        return list(dict.fromkeys(name_alarm(alarm, with_kme=has_several) for alarm, has_several in raised))
+
+    def count_behind(self, node: str) -> int | None:
+        """Returns how many log entries a member lacks, or None if the leader has no contact with it.
+
+        A new leader assumes that a member lacks the whole log until that member has responded.
+        """
+        members = reference.members if (reference := self.reference) else ()
+        return next(
+            (each.behind for each in members if each.id == node and each.connected and not each.silent), None
+        )
 
     def _list_reports(self) -> Iterator[Link]:
         for node in sorted(self.reports, reverse=True):

@@ -34,14 +34,14 @@ def page(session, healthy):
 
 def test_the_map_shows_nodes_links_and_what_the_root_rests_on(page, healthy):
     for node in healthy.nodes:
-        expect(page.locator("svg tspan", has_text=node)).to_be_visible()
-    expect(page.locator("svg text", has_text="QBER").first).to_be_visible()
+        expect(page.locator(".qk-wide tspan", has_text=node)).to_be_visible()
+    expect(page.locator(".qk-wide text", has_text="QBER").first).to_be_visible()
     # One for each node that had registered when the epoch was made: all of them, unless one started late.
     keys = len(healthy.operator.status().root.qkd_key_ids)
     assert keys
     expect(page.get_by_text(f"rests on {keys} QKD key")).to_be_visible()
     expect(page.get_by_role("cell", name="(measured)").first).to_be_visible()
-    expect(page.locator("svg text", has_text="under QKD").first).to_be_visible()
+    expect(page.locator(".qk-wide text", has_text="under QKD").first).to_be_visible()
     picture(page, "console-map")
 
 
@@ -57,7 +57,7 @@ def test_a_key_is_found_and_rotated_after_its_effect_was_shown(page, healthy, ne
     rotate = page.get_by_role("button", name=f"Rotate {key}")
     rotate.focus()
     page.keyboard.press("Enter")
-    expect(page.get_by_text("A new version is created and protects new data")).to_be_visible()
+    expect(page.get_by_text("A new version is created, and is used for encryption")).to_be_visible()
     picture(page, "console-rotate")
     page.get_by_role("dialog").get_by_role("button", name="Rotate", exact=True).click()
     expect(page.get_by_text("Version 2: active")).to_be_visible()
@@ -71,11 +71,11 @@ def test_text_of_others_is_never_markup(page, healthy):
     healthy.operator.create_role("shown", principals=[EVIL], policies=["policies/shown"])
     try:
         at(page, "/access")
-        expect(page.get_by_text(EVIL)).to_be_visible()
+        expect(page.get_by_text(EVIL)).to_have_count(2)
         assert page.title() == "qkms console"
         page.get_by_label("Principal").fill(healthy.payments.principal)
         page.get_by_role("button", name="Explain").click()
-        expect(page.get_by_text("Allowed.")).to_be_visible()
+        expect(page.get_by_text("Allowed: ")).to_be_visible()
     finally:
         healthy.operator.delete_role("shown")
         healthy.operator.delete_policy("shown")
@@ -103,9 +103,12 @@ def test_links_audit_and_members_are_shown(page, healthy):
     page.get_by_role("button", name="24 h").click()
     expect(page.locator(".nicegui-echart text", has_text=re.compile(r"^\d\d:00$")).nth(3)).to_be_visible()
     assert page.locator(".nicegui-echart text").all_text_contents() != before
+    page.reload()
+    expect(page.get_by_role("heading", name="node-2 - node-3")).to_be_visible()
+    expect(page.get_by_role("button", name="24 h")).to_have_attribute("aria-pressed", "true")
     at(page, "/audit")
     page.get_by_role("button", name="Verify").click()
-    expect(page.get_by_text("intact").first).to_be_visible()
+    expect(page.get_by_text("The logs of node-1, node-2, node-3 are intact.")).to_be_visible()
     at(page, "/cluster")
     expect(page.get_by_text("voter").first).to_be_visible()
 
@@ -114,10 +117,11 @@ def create_key(page, key, algorithm):
     at(page, "/keys")
     page.get_by_role("button", name="Create a key").click()
     dialog = page.get_by_role("dialog")
-    dialog.get_by_label("Name").fill("no spaces!")
+    dialog.get_by_label("Name", exact=True).fill("no spaces!")
     dialog.get_by_role("button", name="Create").click()
     expect(dialog.get_by_role("alert")).to_contain_text("INVALID")
-    dialog.get_by_label("Name").fill(key)
+    dialog.get_by_label("Name", exact=True).fill(key)
+    dialog.get_by_label("Labels").fill("owner=billing")
     dialog.get_by_label("Days between rotations").fill("30")
     dialog.get_by_role("combobox").first.click()
     page.get_by_role("option", name=algorithm).click()
@@ -128,6 +132,7 @@ def create_key(page, key, algorithm):
 def test_a_new_key_encrypts_what_a_service_decrypts(page, healthy, new_key_id):
     create_key(page, key := new_key_id(), "AES_256_GCM")
     assert healthy.payments.get_key(key).rotation_period == timedelta(days=30)
+    assert healthy.payments.get_key(key).labels == {"owner": "billing"}
     page.get_by_role("button", name="Try an encryption").click()
     page.get_by_label("Plaintext").fill("grüß dich")
     page.get_by_label("Context").fill("tenant=7")
@@ -138,7 +143,8 @@ def test_a_new_key_encrypts_what_a_service_decrypts(page, healthy, new_key_id):
     healthy.payments.rotate_key(key)
     expect(page.get_by_text("Version 2: active")).to_be_visible()  # and the dialog stays open
     page.get_by_role("button", name="Decrypt").click()
-    expect(page.get_by_text("Decrypted with version 1: grüß dich")).to_be_visible()
+    expect(page.get_by_text("Decrypted with version 1:")).to_be_visible()
+    expect(page.locator(".qk-verbatim")).to_have_text("grüß dich")
     page.get_by_label("Context").fill("tenant=8")
     page.get_by_role("button", name="Decrypt").click()
     expect(page.get_by_text("CIPHERTEXT_REJECTED")).to_be_visible()
@@ -169,6 +175,11 @@ def test_audit_starts_with_the_newest_records_and_pages_through_them(page, healt
     page.get_by_role("button", name="Older").click()
     expect(page.get_by_text(re.compile("Records 26 to .* No older records"))).to_be_visible()
     expect(rows.last).to_contain_text("CreateKey")
+    oldest = rows.all_inner_texts()
+    healthy.payments.get_key(key)  # a new record must not shift the page
+    page.reload()
+    expect(page.get_by_text(re.compile("Records 26 to .* No older records"))).to_be_visible()
+    expect(rows).to_have_text(oldest, use_inner_text=True)
     page.get_by_role("button", name="Newer").click()
     expect(rows.nth(1)).to_contain_text("RotateKey")
     page.get_by_text("any time").click()
@@ -227,5 +238,8 @@ def test_pages_fit_on_a_phone(page, path, last):
         at(page, path)
         expect(page.get_by_text(last).first).to_be_visible()
         assert page.evaluate("document.documentElement.scrollWidth <= window.innerWidth")
+        if path == "/":
+            label = page.locator(".qk-narrow text", has_text="QBER").first
+            assert label.bounding_box()["height"] >= 11
     finally:
         page.set_viewport_size(WINDOW)

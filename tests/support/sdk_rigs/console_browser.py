@@ -15,6 +15,7 @@ from playwright.sync_api import expect, sync_playwright
 from qkms_dev.cluster.waits import patient
 
 WINDOW = {"width": 1280, "height": 800}
+NARROW = {"width": 420, "height": 800}
 QUIET = (
     *("--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync"),
@@ -34,27 +35,37 @@ def open_browser():
 
 
 @contextmanager
-def open_console(browser, profile):
-    """Yields a page that has opened the link of a new console. Fails if the console logs an exception."""
+def run_console(profile):
+    """Yields the process of a new console, and its link. Fails if the console logs an exception."""
     command = [Path(sys.executable).with_name("qkms"), "--profile", profile, "console", "--no-open"]
     with (
         tempfile.TemporaryFile("w+") as log,
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True) as console,
     ):
         try:
-            with browser.new_context(
-                viewport=WINDOW, permissions=["clipboard-read", "clipboard-write"]
-            ) as context:
-                context.set_default_timeout(1000 * patient(20))
-                expect.set_options(timeout=1000 * patient(20))
-                page = context.new_page()
-                page.goto(console.stdout.readline().strip())
-                yield page
+            yield console, console.stdout.readline().strip()
         finally:
             console.terminate()
-        log.seek(0)
-        logged = log.read()
-        assert "Traceback" not in logged, logged
+            log.seek(0)
+            logged = log.read()
+            assert "Traceback" not in logged, logged
+
+
+@contextmanager
+def open_page(browser, link):
+    with browser.new_context(viewport=WINDOW, permissions=["clipboard-read", "clipboard-write"]) as context:
+        context.set_default_timeout(1000 * patient(20))
+        expect.set_options(timeout=1000 * patient(20))
+        page = context.new_page()
+        page.goto(link)
+        yield page
+
+
+@contextmanager
+def open_console(browser, profile):
+    """Yields a page that has opened the link of a new console."""
+    with run_console(profile) as (_, link), open_page(browser, link) as page:
+        yield page
 
 
 def at(page, path):
@@ -63,6 +74,15 @@ def at(page, path):
     page.wait_for_function("window.did_handshake")
 
 
-def picture(page, name, variable="QKMS_PICTURES"):
-    if folder := os.environ.get(variable):
+def picture(page, name):
+    if folder := os.environ.get("QKMS_PICTURES"):
         page.screenshot(path=Path(folder) / f"{name}.png", animations="disabled")
+
+
+def survey(page, name):
+    """With QKMS_SCREENSHOTS=FOLDER, saves the whole page in a wide and in a narrow window."""
+    if folder := os.environ.get("QKMS_SCREENSHOTS"):
+        for suffix, size in (("narrow", NARROW), ("wide", WINDOW)):
+            page.set_viewport_size(size)
+            page.wait_for_timeout(300)
+            page.screenshot(path=Path(folder) / f"{name}-{suffix}.png", animations="disabled", full_page=True)

@@ -7,11 +7,13 @@ from xml.etree import ElementTree
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
+from qkms_client.console.links import list_rows
+from qkms_client.console.narrow_map import draw_narrow_map
 from qkms_client.console.overview import root_text
 from qkms_client.console.site_map import draw_map
 from qkms_client.console.view import View
 from qkms_client.errors import QkmsError
-from qkms_client.types import Link, LinkState
+from qkms_client.types import AlarmSeverity, Link, LinkAlarm, LinkAlarmKind, LinkState
 
 NOW = datetime(2026, 1, 31, tzinfo=UTC)
 
@@ -38,7 +40,7 @@ def test_a_hundred_links_and_silent_nodes_are_drawn():
     links = {pair: link(*pair) for pair in combinations(sorted(nodes), 2)}
     drawn = parsed(draw_map(View(nodes=nodes, reports=reported(links.values()))))
     assert len(drawn.findall("line")) == 105
-    assert {"node-3&<b>", "no response"} <= {text.text for text in drawn.iter("tspan")}
+    assert {"node-3&<b>", "not responding"} <= {text.text for text in drawn.iter("tspan")}
     corners = [(int(box.get("x")), int(box.get("y"))) for box in drawn.findall("g/rect")]
     width, height = (int(drawn.find("g/rect").get(side)) for side in ("width", "height"))
     assert all(abs(x - u) > width or abs(y - v) > height for (x, y), (u, v) in combinations(corners, 2))
@@ -84,7 +86,7 @@ def test_sites_show_their_nodes_kmes_and_where_the_root_came_from():
         "w": ["site w", "w1 follower", "witness: holds no root", "no KME"],
     }
     assert [title.text for title in drawn.findall("path/title")] == ["root: a to b"]
-    assert drawn.find("line/title").text == "a - b: state and QBER unknown; declared: ka - <kb>; through hut"
+    assert drawn.find("line/title").text == "a - b: unknown: no node reports it; declared: ka - <kb>; through hut"
 
 
 def test_a_link_between_sites_shows_the_worst_report_of_their_nodes():
@@ -98,7 +100,7 @@ def test_a_partner_is_drawn_with_its_link_but_not_as_a_node():
     for node in (status("a1"), QkmsError("no response")):
         drawn = parsed(draw_map(View(nodes={"a1": node}, reports=reported([shared]))))
         assert read_sites(drawn)["partners/bank-b"] == ["partner bank-b", "KME: kme-b"]
-        assert " - partners/bank-b: QBER 2.0%" in drawn.find("line/title").text
+        assert " - partners/bank-b: USABLE, QBER 2.00%" in drawn.find("line/title").text
 
 
 def test_an_aborted_attempt_is_not_the_root():
@@ -119,19 +121,38 @@ def test_the_worse_end_of_a_link_counts_and_a_cut_link_outlasts_its_nodes():
 
     def read_line():
         line = parsed(draw_map(view)).find("line")
-        return line.get("stroke"), line.find("title").text.partition(": ")[2].partition(" 3")[0]
+        return line.get("stroke"), line.find("title").text.partition(": ")[2].partition(", QBER")[0]
 
-    assert read_line() == ("var(--qk-bad)", "down")
+    assert read_line() == ("var(--qk-bad)", "DOWN")
     view.link_errors = dict.fromkeys("ab", QkmsError("no response"))
-    assert read_line() == ("var(--qk-bad)", "state unknown, last down")
+    assert read_line() == ("var(--qk-bad)", "unknown, last DOWN")
     del view.link_errors["a"]
-    assert read_line() == ("var(--qk-good)", "QBER")
+    assert read_line() == ("var(--qk-good)", "USABLE")
     view.reports = {"a": [link("a", "b")]}
     view.link_errors = {"a": QkmsError("no response")}
-    assert read_line() == ("var(--qk-off)", "state unknown, last usable")
+    assert read_line() == ("var(--qk-off)", "unknown, last USABLE")
 
 
 def test_a_removed_node_is_drawn_only_while_it_responds():
     nodes = {"a1": status("a1", role="LEADER"), "gone": QkmsError("no response"), "stray": status("stray")}
     drawn = parsed(draw_map(View(asked=tuple(nodes), nodes=nodes)))
     assert read_sites(drawn).keys() == {"a", "b", "w", "stray"}
+
+
+def test_a_tapped_link_has_the_words_of_qkms_links_in_every_view():
+    alarm = LinkAlarm("<b>", LinkAlarmKind.QBER_HIGH, AlarmSeverity.CRITICAL, NOW, NOW, "an eavesdropper")
+    tapped = replace(link("a", "<b>", LinkState.DOWN, qber=0.26), alarms=(alarm,))
+    view = View(reports=reported([tapped]))
+    for draw in (draw_map, draw_narrow_map):
+        texts = {text.text for text in parsed(draw(view)).findall("text")}
+        assert {"DOWN, QBER 26.00%", "QBER_HIGH critical"} <= texts
+    [row] = list_rows(view)
+    assert (row["state"], row["QBER"], row["alarms"]) == ("DOWN", "26.00%", "QBER_HIGH critical")
+
+
+def test_only_a_member_in_contact_with_the_leader_is_behind():
+    members = [{"id": "a", "behind": 637}, {"id": "b", "behind": 5, "connected": True}, {"id": "c"}]
+    leader = decode.node_status(pb.NodeStatus(node_id="c", role="LEADER", members=members), None)
+    view = View(nodes={"c": leader})
+    assert view.count_behind("a") is None
+    assert view.count_behind("b") == 5

@@ -1,12 +1,18 @@
-"""What the banner and the Cluster page say about alarms, backups and histories."""
+"""What the Cluster page says about backups and histories, and the other pages about logs and grades."""
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import qkd_pb2
 from qkms_client.codec import decode
+from qkms_client.console.audit_verification import summarize
 from qkms_client.console.cluster import describe_past
+from qkms_client.console.key_states import name_grade
 from qkms_client.console.view import View
+from qkms_client.errors import Unavailable
+from qkms_client.types import Grade, Key
+from qkms_client.types.access import AuditGap, AuditVerdict
 
 NOW = datetime(2026, 1, 31, tzinfo=UTC)
 
@@ -29,3 +35,19 @@ def test_the_newest_backup_of_any_node_and_the_history_are_described():
     backup, past = describe_past(View(nodes=nodes), NOW)
     assert backup.startswith("The newest backup is 5 hours old")
     assert all(part in past for part in ("History 77", "a backup was restored", "revision 12", "from 2592000"))
+
+
+def test_logs_are_intact_only_if_no_node_and_no_mutation_is_missing():
+    members = [replace(each, joined=True) for each in status("a").members]
+    whole = AuditVerdict("mutations", True, 9, 0, 0, "", missing=())
+    with_gap = replace(whole, missing=(AuditGap(3, 4, False, NOW, NOW),))
+    assert summarize({"a": [whole], "b": [whole]}, members).tone == "good"
+    assert summarize({"a": [whole], "b": Unavailable("down")}, members).tone == "warn"
+    assert summarize({"a": [with_gap], "b": [whole]}, members).tone == "warn"
+    assert summarize({"a": [with_gap], "b": [with_gap]}, members).tone == "bad"
+
+
+def test_a_classical_key_never_has_the_grade_of_its_root():
+    """A node of 0.12.0 reports that grade for it."""
+    key = Key("keys/a", "ED25519", 1, 1, NOW, Grade.UNSPECIFIED, timedelta(0), {}, "", 1, quantum_safe=False)
+    assert name_grade(key, Grade.QKD_PQC) == "CLASSICAL"
