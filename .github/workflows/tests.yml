@@ -30,6 +30,7 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make demo
       - run: make test
+      - run: make test-macos
 
   nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

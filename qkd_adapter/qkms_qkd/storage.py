@@ -17,6 +17,7 @@ from pathlib import Path
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from qkms import system
 from qkms.fs.permissions import describe_exposure
 
 KEY_BYTES = 32
@@ -61,7 +62,7 @@ def load_wrapping_key(path: Path) -> WrappingKey:
     with os.fdopen(descriptor, "wb") as file:
         file.write(key)
         file.flush()
-        os.fsync(file.fileno())
+        system.sync(file.fileno())
     return WrappingKey(key)
 
 

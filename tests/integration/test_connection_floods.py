@@ -16,6 +16,7 @@ from msgspec.structs import asdict
 from basics.memory_cap import memory_cap
 from protocols import signed_by_aws
 from protocols.pykmip import ProxyKmipClient, enums
+from qkms.system import raise_open_files_limit
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_client import Client, load_profile
 from qkms_dev.cluster.driver import Cluster
@@ -23,7 +24,6 @@ from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from qkms_node.frontends.descriptors import raise_limit
 
 pytestmark = [
     pytest.mark.unforked,
@@ -91,7 +91,7 @@ class Target:
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory):
-    raise_limit()
+    raise_open_files_limit()
     layout = open_layout(tmp_path_factory.mktemp("floods"), nodes=1)
     ports = asdict(layout.node_ports["node-1"]) | asdict(layout.kme_ports["kme-1"])
     ports["metrics"], ports["metrics_tls"] = free_ports(2)

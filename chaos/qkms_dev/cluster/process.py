@@ -11,8 +11,10 @@ import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from pathlib import Path
 
+from qkms import system
 from qkms.fs import lookup
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
@@ -150,11 +152,17 @@ def _spawn(arguments: Sequence[str], output: int, environment: Mapping[str, str]
     return subprocess.Popen(
         arguments,
         env=os.environ | environment,
-        stdin=subprocess.DEVNULL,
+        stdin=subprocess.DEVNULL if system.IS_LINUX else _open_lifeline(),
         stdout=output,
         stderr=output,
         start_new_session=True,
     )
+
+
+@cache
+def _open_lifeline() -> int:
+    """Returns the reading end of a pipe whose other end stays open until this process ends: see `tether`."""
+    return os.pipe()[0]
 
 
 def _ending(code: int) -> str:

@@ -3,7 +3,7 @@
 import errno
 import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -103,7 +103,12 @@ class EncryptedFile:
 def is_same_path(source: File, target: File) -> bool:
     """Whether both are paths, and lead to the same name."""
     paths = [Path(file).resolve() for file in (source, target) if isinstance(file, str | Path)]
-    return len(paths) == 2 and paths[0] == paths[1]
+    if len(paths) < 2:
+        return False
+    with suppress(OSError):  # macOS ignores the case of names, but `resolve` keeps it
+        if paths[0].samefile(paths[1]) and paths[0].stat().st_nlink == 1:
+            return True
+    return paths[0] == paths[1]
 
 
 def _resolve_regular_file(source: File) -> Path:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import click
 
+from qkms import system
 from qkms.cli.signals import set_on_signals
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
@@ -65,7 +66,7 @@ def follow(client: Client, chain: AuditChain, node: str | None, file: Path | Non
 def _sync_output() -> None:
     """Raises OSError if the records did not reach the disk, so that the cursor does not pass them."""
     try:
-        os.fsync(sys.stdout.fileno())
+        system.sync(sys.stdout.fileno())
     except OSError as error:
         # Pipes, terminals and some file systems cannot be synchronized at all.
         if error.errno not in (None, errno.EINVAL, errno.ENOTSUP, errno.ENOSYS, errno.EROFS):
@@ -74,8 +75,8 @@ def _sync_output() -> None:
 
 def _end_torn_line() -> None:
     """Ends a line that a killed run left in the output file, which would spoil the next record."""
-    output = Path("/dev/stdout")
     with suppress(OSError):
+        output = system.find_path(1)
         if lookup.is_file(output):
             with output.open("rb") as file:
                 file.seek(-1, os.SEEK_END)

@@ -102,7 +102,7 @@ def write_anchors(
         "ends": [{"length": h.mutations_length, "head": h.mutations_head.hex()} for h in heads],
         "first_records": {**firsts, **(missing_firsts or {})},
     }
-    (folder / ANCHORS_FILE).write_text(json.dumps(content, indent=1) + "\n", encoding="ascii")
+    (folder / ANCHORS_FILE).write_text(json.dumps(content, indent=1) + "\n", encoding="ascii", newline="\n")
 
 
 def _first_of(path: Path) -> int:

@@ -59,6 +59,11 @@ from qkms_client.types.arguments import plain_text
 from qkms_client.types.frozen import frozen
 from qkms_client.types.tracebacks import hides_locals
 
+_QUOTED_PATH = re.compile(
+    r'^[^#\n]*?\b(ca|certificate|private_key|token_file)[ \t]*=[ \t]*"([^"\n]*"?)', re.MULTILINE
+)
+_INTENDED_ESCAPE = re.compile(r'\\([\\"]|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8})')
+
 log = logging.getLogger(__name__)
 
 VARIABLE = "QKMS_PROFILE"
@@ -275,6 +280,7 @@ def _load_file(path: str | Path | None) -> Profile:
     except OSError as error:
         raise ProfileInvalid(f"{chosen}: cannot be read: {error}") from None
     try:
+        _refuse_backslashes(text)
         data = tomllib.loads(text)
         _follow_link(data, chosen)
         profile = _parse(data, chosen.parent)
@@ -288,6 +294,16 @@ def _load_file(path: str | Path | None) -> Profile:
     if not is_file or str(chosen.parent) in ("/dev", "/dev/fd"):  # a pipe can be read only once
         return profile
     return replace(profile, _source=_Source(chosen.absolute(), version, profile))
+
+
+def _refuse_backslashes(text: str) -> None:
+    """Raises ProfileInvalid for a Windows path in double quotes, which TOML would refuse or silently change."""
+    for name, value in _QUOTED_PATH.findall(text):
+        if "\\" in _INTENDED_ESCAPE.sub("", value) and "-----" not in value:  # PEM gets its own error
+            raise ProfileInvalid(
+                f"{name}: in double quotes, a backslash begins an escape sequence; "
+                "write the path in single quotes, or with forward slashes"
+            )
 
 
 def _follow_link(data: dict[str, object], profile: Path) -> None:

@@ -10,12 +10,12 @@ from tempfile import TemporaryDirectory
 import click
 import structlog
 
+from qkms.system import protect_memory
 from qkms_node.assembly.links import make_links
 from qkms_node.assembly.node import Node
 from qkms_node.assembly.wiring import make_replica_factory
 from qkms_node.cli.options import NodeCommand, config_option, load_config
 from qkms_node.config.node import Config
-from qkms_node.memory_protection import protect_memory
 from qkms_node.setup.rehearsal import CannotRehearse, configure_rehearsal, prepare_rehearsal
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

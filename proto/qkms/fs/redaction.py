@@ -10,7 +10,7 @@ HIDDEN = "<hidden: may be a secret>"
 _KEY_OR_SHARE = re.compile(
     r'-----BEGIN[A-Z0-9 ]* PRIVATE KEY|(?i:qkmsr1-[a-z2-7-]{32})|^\s*\{(?=.*"kty").*"[dk]"\s*:', re.DOTALL
 )
-_SUSPECT = re.compile(r"\n|-----BEGIN|qkms\.[\w-]{43}|^(\w+://|[^/:]+:).*@|^(0x)?[0-9a-fA-F]{32,}$")
+_SUSPECT = re.compile(r"\n|-----BEGIN|qkms\.[\w-]{43}|^(?!\w:\\)(\w+://|[^/:]+:).*@|^(0x)?[0-9a-fA-F]{32,}$")
 _JWT = re.compile(r"\beyJ[\w-]{8,}\.[\w-]+\.")
 _BASE64 = re.compile(r"[A-Za-z0-9+/_-]{22,}={0,2}")
 

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from qkms import system
 from qkms.fs import lookup
 from qkms.fs.atomic import write_durably
 
@@ -14,7 +15,7 @@ def create_secret_folder(folder: Path, *, exist_ok: bool = False) -> None:
     An existing folder stays as it is, because it may be the user's own, such as the top of a repository.
     """
     try:
-        folder.mkdir(mode=0o700, parents=True)
+        system.create_folder(folder)
     except FileExistsError:
         if not (exist_ok and lookup.is_dir(folder)):
             raise

@@ -1,6 +1,5 @@
 """Looks up host names, also with a time limit, which the system's resolver does not offer."""
 
-import os
 import socket
 import threading
 import time
@@ -9,6 +8,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any
 
+from qkms import system
+
 KEEP_S = 60.0
 """How long a look-up serves further callers, if those before them have given up."""
 
@@ -16,7 +17,7 @@ SocketAddress = tuple[socket.AddressFamily, tuple[Any, ...]]
 
 _unclaimed: dict[tuple[str, int], tuple[float, Future[list[SocketAddress]]]] = {}
 """The look-ups whose result nobody has taken yet, each with its start."""
-os.register_at_fork(after_in_child=_unclaimed.clear)
+system.register_at_fork(after_in_child=_unclaimed.clear)
 
 
 def resolve(host: str, port: int) -> list[SocketAddress]:

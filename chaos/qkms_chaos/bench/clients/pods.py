@@ -23,6 +23,7 @@ from qkms import tls
 from qkms.fs.pem import PemText
 from qkms.pki.chains import der_to_pem
 from qkms.pki.leaf import create_request
+from qkms.system import raise_open_files_limit
 from qkms.v1 import crypto_pb2, enrol_pb2
 from qkms_chaos.bench.clients.pod_calls import Channel, call_grpc, call_vault, connect, encode_call, stay_connected
 from qkms_client import Profile
@@ -30,7 +31,6 @@ from qkms_client.errors import QkmsError, Unavailable
 from qkms_client.transport.identity.login import draw_delay, limit_attempt
 from qkms_client.transport.identity.login_attempt import ends_attempt
 from qkms_client.transport.identity.login_call import CONNECT_SHARE
-from qkms_node.frontends.descriptors import raise_limit
 
 DIALS_PER_TURN = 8
 """Keeps the turns of the event loop short, or pods would time out by waiting for each other. Any number may wait
@@ -69,7 +69,7 @@ class Tally:
 
 def simulate(plan: PodSettings, pipe: Pipe) -> None:
     """Runs in its own process. Reports that it is ready, awaits the start, sends a Tally, and awaits the end."""
-    raise_limit()
+    raise_open_files_limit()
     uvloop.run(_Pods(plan).run(pipe))
 
 

@@ -20,9 +20,9 @@ from multiprocessing.connection import Connection as Pipe
 from pathlib import Path
 from typing import Any
 
+from qkms.system import raise_open_files_limit
 from qkms_chaos.bench.fleet.health import Tally
 from qkms_client import AsyncClient, Client, QkmsError
-from qkms_node.frontends.descriptors import raise_limit
 
 KEY = "at-node"
 LEASED_KEY = "leased"
@@ -103,7 +103,7 @@ def run_services(profiles: Sequence[Path], workload: Workload, pipe: Pipe) -> No
     """
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent handles Ctrl-C, and ends this process.
     logging.disable(logging.WARNING)
-    raise_limit()
+    raise_open_files_limit()
     asyncio.run(_Services(workload).run(profiles, pipe))
 
 

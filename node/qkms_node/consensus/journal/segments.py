@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from qkms import system
 from qkms.fs import lookup
 from qkms_node.consensus.journal import records
 from qkms_node.consensus.journal.records import Head, Record
@@ -140,7 +141,7 @@ class SegmentWriter:
             preallocate(self._descriptor, max(self._segment_bytes, end))
             # The loaded data and the file name may have been only in the page cache; sync them before acting on
             # them.
-            os.fsync(self._descriptor)
+            system.sync(self._descriptor)
         except OSError as error:
             raise DiskFault(f"{self.current.path}: cannot continue the journal: {error.strerror}") from error
         sync_folder(self._folder)
@@ -154,7 +155,7 @@ class SegmentWriter:
             descriptor = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
             preallocate(descriptor, self._segment_bytes)
             write_all(descriptor, first, 0, temporary)
-            os.fsync(descriptor)
+            system.sync(descriptor)
             publish(temporary, path)
         except OSError as error:
             raise DiskFault(f"{path}: cannot begin a journal segment: {error.strerror}") from error

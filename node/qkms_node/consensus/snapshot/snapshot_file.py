@@ -7,7 +7,6 @@ size of the state. Reading never creates arbitrary Python objects.
 """
 
 import hashlib
-import os
 import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -17,6 +16,7 @@ from typing import BinaryIO
 import google_crc32c
 import msgspec
 
+from qkms import system
 from qkms_node.consensus.model.configuration import LoggedConfiguration
 from qkms_qkd.unreadable import UNREADABLE
 
@@ -94,7 +94,7 @@ class _Output:
 
     def sync(self) -> None:
         self._file.flush()
-        os.fsync(self._file.fileno())
+        system.sync(self._file.fileno())
         self._synced = self.size
 
 

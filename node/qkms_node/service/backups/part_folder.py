@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
+from qkms import system
 from qkms.fs import lookup
 from qkms.fs.atomic import sync_folder
 from qkms.fs.parts import Part, name_part, parse_part
@@ -70,7 +71,7 @@ class PartFolder:
                     self._backups.require_space(len(piece))
                     file.write(piece)
                 file.flush()
-                os.fsync(file.fileno())
+                system.sync(file.fileno())
             temporary.rename(part.path)
         except OSError:
             with suppress(OSError):

@@ -7,7 +7,6 @@ See docs/internals/decisions/slow-cryptography.md.
 import asyncio
 import math
 import os
-import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
+from qkms import system
 from qkms_node.errors import QkmsError, detach
 from qkms_node.keys.secret import Secret
 from qkms_node.service.work.fair_queue import FairQueue
@@ -214,7 +214,7 @@ class WorkQueue:
 
 def usable_cores(quota_file: Path = Path("/sys/fs/cgroup/cpu.max")) -> int:
     """The cores of this process, within its container's quota: exceeding that would suspend Raft as well."""
-    cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+    cores = system.count_cores()
     with suppress(OSError, ValueError):  # no such file, or "max"
         quota, period = quota_file.read_text().split()
         return min(cores, math.ceil(int(quota) / int(period)))
@@ -222,6 +222,6 @@ def usable_cores(quota_file: Path = Path("/sys/fs/cgroup/cpu.max")) -> int:
 
 
 def _lower_priority() -> None:
-    if sys.platform == "linux":  # elsewhere, niceness belongs to the whole process
+    if system.IS_LINUX:  # elsewhere, niceness belongs to the whole process
         with suppress(OSError):  # a seccomp filter may forbid it
             os.nice(NICENESS)

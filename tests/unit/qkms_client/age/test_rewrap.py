@@ -1,7 +1,6 @@
 """Rewrapping sealed files, with the SDK and the command line."""
 
 import errno
-import fcntl
 import io
 import json
 import os
@@ -13,6 +12,7 @@ import pytest
 
 from basics.unique_keys import create_key
 from one_node.data_loss import LosableServer
+from qkms import system
 from qkms_client import FileRecipient, RewrappedFile
 from qkms_client import errors as e
 from qkms_client.age.header import read_header
@@ -240,7 +240,7 @@ def test_a_concurrent_change_is_not_overwritten(kms, key, old, tmp_path):
         (tmp_path / "next").replace(old)
 
     with old.open("rb") as other:
-        fcntl.flock(other, fcntl.LOCK_EX)
+        system.lock(other.fileno())
         with pytest.raises(OSError, match="locked by another process"):
             kms.rewrap_file(key, old)
     with pytest.raises(OSError, match="changed by another process"):

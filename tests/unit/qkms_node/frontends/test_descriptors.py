@@ -10,8 +10,9 @@ pytest.importorskip("resource")
 PROGRAM = """
 import resource
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, 400))
-from qkms_node.frontends.descriptors import max_rpc_connections, raise_limit
-raise_limit()
+from qkms_node.frontends.descriptors import max_rpc_connections
+from qkms.system import raise_open_files_limit
+raise_open_files_limit()
 print(resource.getrlimit(resource.RLIMIT_NOFILE)[0], max_rpc_connections())
 """
 

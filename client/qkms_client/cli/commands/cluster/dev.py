@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from qkms.cli.entry_points import missing_extra
+from qkms.cli.entry_points import missing_extra, refuse_windows
 from qkms.cli.escaping import bypass_escaping
 from qkms.cli.parameters import DiskPath
 
@@ -36,6 +36,7 @@ def dev(folder: Path, nodes: int | None, topology: Path | None) -> None:
       qkms dev --nodes 1
       qkms dev --topology one-link.toml
     """
+    refuse_windows("qkms dev")
     try:
         from qkms_dev.up import up  # needs the extra
     except ModuleNotFoundError as error:

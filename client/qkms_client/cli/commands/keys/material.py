@@ -4,7 +4,6 @@ Wrapping uses fresh randomness, so wrapping the material again would make a diff
 form can be sent again and is not secret: only the cluster can unwrap it.
 """
 
-import shlex
 import sys
 import tempfile
 from contextlib import suppress
@@ -13,6 +12,7 @@ from uuid import uuid4
 
 import click
 
+from qkms import system
 from qkms.cli.parameters import STREAM
 from qkms.crypto.wrapping import Method, wrap
 from qkms.errors import InvalidInput
@@ -97,5 +97,5 @@ def _describe_retry(settings: Settings, key: str, parameters: str, wrapped: byte
             words += ["--request-id", request_id]
             if settings.profile is not None:
                 words += ["--profile", str(settings.profile)]
-            return f"run this command; it will not import twice:\n  {shlex.join(words)}"
+            return f"run this command; it will not import twice:\n  {system.join_command(words)}"
     return f"look for a new version of grade IMPORTED in qkms keys versions {key}; if there is none, import again"
