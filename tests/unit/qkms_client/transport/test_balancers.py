@@ -12,7 +12,7 @@ import pytest
 
 from networks.forwarding import forwarding
 from qkms.pki.development import Identity
-from qkms.v1 import enrol_pb2, key_pb2
+from qkms.v1 import cluster_pb2, enrol_pb2, key_pb2
 from qkms_client import errors
 from qkms_client.transport.identity import credentials
 from qkms_client.transport.identity.renewal import _request_certificate
@@ -129,6 +129,24 @@ async def test_another_node_at_the_address_is_checked_before_it_gets_a_call(clus
     await sdk("get_key", "payments")
     assert len(set(checks)) == 2
     assert sdk.client._shared.nodes["node-1"].main.proved == "node-9"
+    await sdk.close()
+
+
+async def test_a_second_cluster_with_the_same_ca_gets_no_call(cluster, kind):
+    revisions = [0]
+
+    def list_endpoints(*_):
+        return cluster_pb2.ListEndpointsResponse(header=header(revisions[-1]))
+
+    sdk = await restart_as(cluster, kind, Identity("node", "node-9"))
+    cluster.on_all("ClusterService/ListEndpoints", cluster_pb2.ListEndpointsRequest, list_endpoints)
+    before = cluster.total(GET)
+    with pytest.raises(errors.RevisionNotReached, match="another cluster has its address"):
+        await sdk("get_key", "payments", timeout=patient(3))
+    assert cluster.total(GET) == before
+
+    revisions.append(1)  # so it was a new member, which has caught up
+    await sdk("get_key", "payments")
     await sdk.close()
 
 
