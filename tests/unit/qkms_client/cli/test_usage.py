@@ -8,12 +8,15 @@ import pytest
 
 from one_node.operator_commands import qkms as qkms
 from one_node.operator_commands import server as server
+from qkms.v1.audit_pb2 import ListUsageRequest
 from qkms_client import AuditChain, Client, Rule
 from qkms_client.cli import audit_printing
 from qkms_client.cli.commands.keys.usage import LastUseColumn
 from qkms_client.descriptions.usage import describe_last_use
 from qkms_client.flows.audit import usage as flows
 from qkms_client.types.usage import Coverage, LastUses
+from qkms_node.api.handlers import usage as handlers
+from qkms_node.errors import InvalidField
 from qkms_node.ledger.access import audit_detail
 
 pytestmark = pytest.mark.slow
@@ -61,6 +64,13 @@ def test_a_mistake_does_not_look_unused(qkms, used):
     assert "there is no key version" in qkms("keys", "usage", "pay", "3", code=3).stderr
     assert "must match a whole name" in qkms("keys", "usage", "--principal", "shop").stderr
     assert "stopped at --limit 2" in qkms("keys", "usage", "--limit", "2").stderr
+
+
+@pytest.mark.parametrize("position", ["{", "[]", '["pay", -1, "", ""]', f'["pay", {2**70}, "", ""]'])
+def test_a_forged_page_token_is_refused(monkeypatch, position):
+    monkeypatch.setattr(handlers.paging, "after", lambda *_: position)
+    with pytest.raises(InvalidField, match="page_token"):
+        handlers._parse_position(ListUsageRequest())
 
 
 def test_pages_add_up(admin, used, monkeypatch):

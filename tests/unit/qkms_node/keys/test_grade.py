@@ -7,7 +7,8 @@ from qkms_node.keys.grade import Grade, satisfies
 
 
 def test_numbers_are_those_of_the_protocol() -> None:
-    assert {grade.name: grade.value for grade in Grade} == {
+    never_stored = {"CLASSICAL": common_pb2.CLASSICAL}  # a response derives it from the algorithm
+    assert {grade.name: grade.value for grade in Grade} | never_stored == {
         name: number for name, number in common_pb2.Grade.items() if number
     }
 

@@ -180,6 +180,6 @@ def test_a_ciphertext_crafted_for_two_keys_decrypts_under_only_one() -> None:
     keys = [Cipher(hexed(key)) for key in case["encryption_keys"]]
     sealed = [hexed(ciphertext) for ciphertext in case["ciphertexts"]]
     for own, other in ((0, 1), (1, 0)):
-        assert keys[own].open(sealed[own], b"") in seen
+        assert keys[own].decrypt(sealed[own], b"") in seen
         with pytest.raises(CiphertextRejected):
-            keys[other].open(sealed[own], b"")
+            keys[other].decrypt(sealed[own], b"")
