@@ -2,6 +2,7 @@
 
 import csv
 import io
+import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
@@ -15,6 +16,11 @@ from qkms_client.types import Key
 def describe_period(period: timedelta | None) -> str | None:
     """Returns a period in words, or None if there is none."""
     return describe_duration(period.total_seconds()) if period else None
+
+
+def _quote(value: str) -> str:
+    """Quotes a label's value that would otherwise read as several labels."""
+    return json.dumps(value, ensure_ascii=False) if "," in value else value
 
 
 COLUMNS: dict[str, Callable[[Key], object]] = {
@@ -35,7 +41,7 @@ COLUMNS: dict[str, Callable[[Key], object]] = {
     "lead time": lambda key: describe_period(key.lead_time),
     "staged": lambda key: key.staged_version or None,
     "creator": lambda key: key.creator,
-    "labels": lambda key: ",".join(f"{name}={value}" for name, value in sorted(key.labels.items())),
+    "labels": lambda key: ",".join(f"{name}={_quote(value)}" for name, value in sorted(key.labels.items())),
     "deletion": lambda key: (key.protection and key.protection.deletion) or None,
     "rotation": lambda key: (key.protection and key.protection.rotation) or None,
     "export": lambda key: (key.protection and key.protection.export) or None,

@@ -74,6 +74,8 @@ def check_sites(found: Survey) -> Iterator[Finding]:
 def check_connections(found: Survey) -> Iterator[Finding]:
     """Yields a finding for each running member that has lost the quorum because it cannot reach another."""
     views = {node: status for node, status in found.statuses.items() if not is_superseded(status)}
+    if any(each.code == "release-too-old" for status in views.values() for each in status.findings):
+        return  # That finding has the cause, and the network is probably sound.
     reached = {
         node: {member.id for member in status.members if member.connected and not member.silent} | {node}
         for node, status in views.items()

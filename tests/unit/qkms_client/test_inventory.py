@@ -5,6 +5,7 @@ import csv
 import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,7 +16,7 @@ from protocols.vault_backups import make_backup
 from qkms.crypto.classical import is_classical
 from qkms_client import Algorithm, AsyncClient, Client, Grade, Rule, errors
 from qkms_client.cli.output import print_json_array
-from qkms_client.descriptions.inventory import protect_text
+from qkms_client.descriptions.inventory import COLUMNS, protect_text
 from qkms_client.flows.keys.selection import Selection
 from qkms_client.types.algorithms import WITH_PUBLIC_KEY
 
@@ -211,3 +212,8 @@ def test_listing_all_principals_needs_the_permission_to_list_roles(server, kms, 
         assert service.list_permissions(OPERATOR).permissions
         with pytest.raises(errors.PermissionDenied, match=r"roles\.list"):
             service.list_permissions()
+
+
+def test_a_label_with_a_comma_does_not_read_as_two():
+    key = SimpleNamespace(labels={"a": "1,b=2", "c": "3"})
+    assert COLUMNS["labels"](key) == 'a="1,b=2",c=3'

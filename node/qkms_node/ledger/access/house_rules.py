@@ -124,7 +124,7 @@ def _find_period(key: KeyRecord) -> int:
 
 
 def _list_missing(tenant: TenantRecord, labels: dict[str, str]) -> list[str]:
-    return [name for name in tenant.required_labels or () if not labels.get(name)]
+    return [name for name in tenant.required_labels or () if not labels.get(name, "").strip()]
 
 
 def _allows_period(tenant: TenantRecord, period_ms: int) -> bool:

@@ -44,6 +44,7 @@ async def test_the_sdk_can_neither_create_nor_change_a_key_against_the_rules(nod
         {"labels": {"team": "y"}},
         {"remove_labels": ["owner"]},
         {"add_labels": {"owner": ""}},
+        {"add_labels": {"owner": " "}},
         {"rotation_period": timedelta()},
         {"rotation_period": 2 * YEAR},
     ):
