@@ -82,9 +82,9 @@ class Usage:
     async def list_busiest(self, principal: str, method: str) -> tuple[list[tuple[str, str, int, int]], int]:
         """Returns principals and methods with their recent calls and failures, and when that period began."""
         self._guard.require(principal, "audit.query")
-        loads, since_ms = await asyncio.to_thread(self._counter.sum_recent)
-        callers = {each[:2] for each in loads if matches(method or "*", each[1])}
-        found = [(*each, loads[*each, True] + loads[*each, False], loads[*each, False]) for each in callers]
+        counts, since_ms = await asyncio.to_thread(self._counter.sum_recent)
+        callers = {each[:2] for each in counts if matches(method or "*", each[1])}
+        found = [(*each, counts[*each, True] + counts[*each, False], counts[*each, False]) for each in callers]
         return sorted(found, key=lambda each: (-each[2], each))[:MAX_BUSIEST], since_ms
 
     def _find_start(self, principal: str, key_id: str) -> int | None:

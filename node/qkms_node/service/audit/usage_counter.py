@@ -91,8 +91,8 @@ class UsageCounter:
         self._take_tally()
         total: Loads = Counter()
         with self._recent_lock:
-            for _, _, loads in self._recent:
-                total.update(loads)
+            for _, _, by_caller in self._recent:
+                total.update(by_caller)
             return total, self._recent[0][0]
 
     def _read(self, removals: Iterable[tuple[str, int]], query: Callable[[UsageTable], T]) -> tuple[T, Coverage]:
@@ -107,16 +107,16 @@ class UsageCounter:
         with self._recent_lock:
             tally = self._calls.tallies.take()
             self._taken = [*self._taken[-9:], tally]  # the log replaces those that are dropped
-            loads: Loads = Counter()
+            by_caller: Loads = Counter()
             for (_, principal, method, code), (_, _, number) in tally.counts.items():
-                loads[principal, method, code in ("OK", "STREAMING")] += number
+                by_caller[principal, method, code in ("OK", "STREAMING")] += number
             now_ms = self._now_ms()
             begun_ms = self._taken_ms
             self._taken_ms = now_ms
             if self._recent and 0 <= now_ms - self._recent[-1][0] < RECENT_MS // 10:  # many queries add no entries
                 begun_ms, _, earlier = self._recent.pop()
-                loads.update(earlier)
-            self._recent.append((begun_ms, now_ms, Counter(dict(loads.most_common(MAX_LOADS)))))
+                by_caller.update(earlier)
+            self._recent.append((begun_ms, now_ms, Counter(dict(by_caller.most_common(MAX_LOADS)))))
             while not 0 <= now_ms - self._recent[0][1] < RECENT_MS:
                 self._recent.popleft()
 

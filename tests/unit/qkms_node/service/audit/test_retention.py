@@ -276,7 +276,7 @@ def test_a_low_disk_spares_the_newest_files_and_is_reported(tmp_path, monkeypatc
 
 
 @pytest.mark.node
-async def test_a_node_summarizes_its_files_and_a_verification_corrects_a_false_summary(tmp_path):
+async def test_a_node_summarizes_its_files_and_a_verification_corrects_a_false_summary(tmp_path, monkeypatch):
     folder = tmp_path / "data" / "audit"
     async with (
         local_node(tmp_path, audit=AuditSection(rotate_bytes=4_096)) as node,
@@ -291,6 +291,7 @@ async def test_a_node_summarizes_its_files_and_a_verification_corrects_a_false_s
         assert len((await kms.search_audit(AuditChain.CALLS, method="RandomBytes")).records) < 500
         await kms.verify_audit()
         shown = []
+        monkeypatch.setattr("qkms_client.aio.audit._SEARCH_PAGE", 500)
         found = await kms.search_audit(
             AuditChain.CALLS, method="RandomBytes", progress=lambda *at: shown.append(at)
         )
