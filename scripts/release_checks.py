@@ -64,6 +64,7 @@ def list_checks(seed: int, folder: Path) -> dict[str, Check]:
     return {
         "fleet": Check(f"{CHAOS} bench-services --event restart --core-share 1/10 --check", 2, 10),
         "explorer": Check(f"{CHAOS} explore --depth 3 --limit 80 --seed {seed}", 2, 10),
+        "windows": Check("make test-windows", 4, 20),
         "seeds": Check(f"{CHAOS} simulate --cluster --seeds {seed}:{seed + SEEDS}", 6, 20),
         "endurance": Check(f"{CHAOS} run endurance --minutes 5 --seed {seed} --dir {results}/endurance", 6, 15),
         "life": Check("make test-life", 10, 25),

@@ -26,7 +26,7 @@ def describe_acl(path: Path) -> tuple[str, str] | None:
     remedy = ""
     if sys.platform == "win32":
         others = windows.list_other_users(path)
-        remedy = f'run: icacls "{path}" /reset && icacls "{path}" /inheritance:r /grant "%USERNAME%:F"'
+        remedy = "remove their access with icacls, or in the file's properties"
     elif sys.platform == "darwin":
         others = macos.list_other_users(path)
         remedy = "remove the ACL with chmod -N"

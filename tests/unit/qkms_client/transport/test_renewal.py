@@ -17,6 +17,7 @@ from cryptography import x509
 
 from basics.eventually import eventually
 from one_node.local_node import ALICE, LocalNode, local_node
+from qkms.fs.atomic import write_durably
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls.pair_files import TEMPORARY_SUFFIX
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2_grpc, key_pb2, key_pb2_grpc
@@ -42,8 +43,7 @@ RULES = (
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[LocalNode]:
     authority = DevelopmentPki(tmp_path / "pki")
-    (tmp_path / "pass").touch(mode=0o600)
-    (tmp_path / "pass").write_bytes(b"pass")
+    write_durably(tmp_path / "pass", b"pass")
     authority.authority.save_key(tmp_path / "ca.key", b"pass")
     ca = CaSection(key_file=tmp_path / "ca.key", passphrase_file=tmp_path / "pass")
     async with local_node(tmp_path, RULES, ca=ca) as running:
