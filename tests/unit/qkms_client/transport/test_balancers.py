@@ -150,6 +150,16 @@ async def test_a_second_cluster_with_the_same_ca_gets_no_call(cluster, kind):
     await sdk.close()
 
 
+async def test_a_renewed_node_that_cannot_name_the_members_is_used_again(cluster, kind):
+    def refuse(*_):
+        raise Refuse("UNIMPLEMENTED", grpc.StatusCode.UNIMPLEMENTED)  # as a crypto port does
+
+    sdk = await restart_as(cluster, kind, Identity("node", "node-9"))
+    cluster.on_all("ClusterService/ListEndpoints", cluster_pb2.ListEndpointsRequest, refuse)
+    await sdk("get_key", "payments")
+    await sdk.close()
+
+
 async def test_a_server_of_the_same_ca_at_the_address_gets_no_call(cluster, kind):
     sdk = await restart_as(cluster, kind, Identity("kme", "kme-1"))
     before = cluster.total(GET)

@@ -8,8 +8,9 @@ from contextlib import suppress
 import pytest
 
 from qkms.v1 import crypto_pb2
-from qkms_client.errors import Retryable
+from qkms_client.errors import KeyNotFound, Retryable
 from qkms_client.transport.calls.call import call
+from qkms_client.transport.flow import Event
 from sdk_rigs.queueing_nodes import HANDSHAKE, Cluster, run_in_virtual_time
 
 pytestmark = pytest.mark.slow
@@ -153,5 +154,26 @@ def test_an_idle_client_keeps_asking_for_the_members():
         await asyncio.sleep(300)
         assert cluster.count("ListEndpoints", since) >= 10
         await client.close()
+
+    run_in_virtual_time(main)
+
+
+def test_refusals_announce_no_members_and_so_spare_no_poll():
+    async def main():
+        cluster = Cluster()
+        client = await start(cluster)
+        respond = client._send_alone
+
+        async def refuse(channel, step):
+            event = await respond(channel, step)
+            return Event(event.time, error=KeyNotFound("k")) if step.method.name == "Encrypt" else event
+
+        client._send_alone = refuse
+        since = time.monotonic()
+        for _ in range(60):
+            with pytest.raises(KeyNotFound):
+                await find_server(client)
+            await asyncio.sleep(5)
+        assert cluster.count("ListEndpoints", since) >= 10
 
     run_in_virtual_time(main)
