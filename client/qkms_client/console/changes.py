@@ -105,7 +105,7 @@ def _describe_older(key: Key, versions: Sequence[KeyVersion]) -> Iterator[str]:
         yield f"The {purpose.products} of {names} can still be {purpose.checked}."
     if unusable:
         names = name_unusable(key, unusable)
-        yield f"The {purpose.products} of {names} cannot be {purpose.checked}, now or afterwards."
+        yield f"The {purpose.products} of {names} cannot be {purpose.checked}, and this does not change that."
 
 
 def _warn_of_leases(key: Key) -> list[str]:

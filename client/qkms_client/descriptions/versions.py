@@ -50,4 +50,4 @@ def describe_loss(algorithm: str) -> str:
         return "its MACs cannot be verified, and an index made with it cannot be searched"
     if algorithm in SIGNATURES - ENCRYPTION:
         return "only a saved copy of its public key verifies its signatures"
-    return "whatever it protects is lost, backups too"
+    return "whatever it protects is lost, including encrypted backups of your data"

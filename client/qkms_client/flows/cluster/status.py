@@ -9,7 +9,7 @@ from qkms.v1 import qkd_pb2
 from qkms_client.codec import decode
 from qkms_client.errors import OutcomeUnknown, PermissionDenied, QkmsError, UpgradeRequired
 from qkms_client.flows.repeats import call_or_replay
-from qkms_client.transport.calls.call import SharedState, call, ensure_login, learn_members
+from qkms_client.transport.calls.call import SharedState, call, ensure_login, learn_members, locate
 from qkms_client.transport.failures.status import NotSent
 from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
@@ -118,6 +118,11 @@ def require_supported(shared: SharedState, node: str | None, timeout: float | No
 
     A caller that may not read the status is not held up, because the change does not need that permission.
     """
+    if node is not None:
+        yield from ensure_login(shared, timeout)
+        name, _ = yield from locate(shared, node, (yield Pause(0)).time, timeout or shared.timeout)
+        if shared.is_witness(name):  # it is refused the change anyway
+            return
     with suppress(PermissionDenied):
         found = yield from status(shared, node, timeout)
         if is_old_release(found.version):
