@@ -13,7 +13,7 @@ from qkms import access_patterns as patterns
 from qkms_node.service.encryptors.sae_keys import pair_name
 
 SERVICE = "spiffe://qkms.dev/service/a"
-CHECKS = {"require", "still", "allows", "unlimited", "admit", "change", "_change", "_switch", "Call"}
+CHECKS = {"require", "still", "allows", "unlimited", "admit", "change", "revise", "_change", "_switch", "Call"}
 
 
 def find_actions(nodes):
@@ -37,7 +37,7 @@ def test_actions_equal_those_that_the_node_checks():
             is_check = name in CHECKS or any(ast.unparse(each).endswith("principal") for each in call.args)
             if is_check and name != "principal":  # which validates a field
                 checked |= find_actions(arguments)
-                keyless |= find_actions(arguments[-1:] if name != "change" else arguments)
+                keyless |= find_actions(arguments[-1:] if name not in ("change", "revise") else arguments)
     assert checked == patterns.ACTIONS
     assert keyless - {"keys.list", "keys.import"} == patterns.KEYLESS_ACTIONS
 

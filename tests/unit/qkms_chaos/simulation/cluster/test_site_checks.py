@@ -103,6 +103,7 @@ def test_an_invariant_notices_a_root_that_travels_wrongly(monkeypatch, damage, e
 
     async def steer(sim):
         await sim.operator.transfer_leadership("node-1")
+        assert await sim.wait_until(lambda: sim.leader is sim.hosts["node-1"])
         await sim.operator.rotate_root()
         await wait_for_root(sim, 2)
 
@@ -117,6 +118,7 @@ def test_the_eavesdropper_knows_keys_that_crossed_no_link(monkeypatch):
 
     async def steer(sim):
         await sim.operator.transfer_leadership("node-1")
+        assert await sim.wait_until(lambda: sim.leader is sim.hosts["node-1"])
         await sim.operator.rotate_root()
         await wait_for_root(sim, 2)
 
@@ -127,6 +129,7 @@ def test_the_eavesdropper_knows_keys_that_crossed_no_link(monkeypatch):
 def test_a_root_that_is_active_in_one_site_is_noticed(monkeypatch):
     async def steer(sim):
         await sim.operator.transfer_leadership("node-1")
+        assert await sim.wait_until(lambda: sim.leader is sim.hosts["node-1"])
         monkeypatch.setattr(path, "explain_too_few_sites", lambda *_: "")
         monkeypatch.setattr(Routes, "find_left_behind", lambda *_: {})
         async with sim.qkd.hold(("silent", "node-3"), "b"):
