@@ -39,7 +39,7 @@ def test_actions_equal_those_that_the_node_checks():
                 checked |= find_actions(arguments)
                 keyless |= find_actions(arguments[-1:] if name not in ("change", "revise") else arguments)
     assert checked == patterns.ACTIONS
-    assert keyless - {"keys.list", "keys.import"} == patterns.KEYLESS_ACTIONS
+    assert keyless - {"keys.list", "keys.import", "keys.usage"} == patterns.KEYLESS_ACTIONS
 
 
 @st.composite
