@@ -154,7 +154,7 @@ use_in_child(AsyncClient.from_profile())
 FORK_IN_FLIGHT = """
 import os, signal, threading
 from qkms_client import Client
-from qkms_client.flows import crypto as flows
+from qkms_client.flows.crypto import encryption as flows
 from qkms_client.transport.flow import Callback
 from dataclasses import replace
 
