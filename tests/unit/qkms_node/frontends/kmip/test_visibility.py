@@ -36,7 +36,7 @@ async def test_a_listing_has_the_protection_of_every_kind_of_key(node):
         "OPEN FIXED WRAPPED_ONLY RANDOMIZED",
     ]
     assert [key.kmip and key.kmip.state for key in keys] == [None, None, KmipState.PRE_ACTIVE]
-    assert ["Rotate" in {change.label for change in of_key(node.admin, key)} for key in keys] == [
+    assert ["Rotate" in {change.label for change in of_key(node.admin, key, ())} for key in keys] == [
         True,
         True,
         False,
