@@ -120,16 +120,17 @@ async def test_the_status_names_a_slow_disk_until_it_recovers(sim):
 async def test_clients_find_the_node_with_a_quick_disk(sim):
     await sim.operator.create_key("key")
     followers = list_followers(sim)
+    quick = sim.leader.name
     slow_down(sim, followers, 0.6)
 
     async def find_node():
-        kms = sim.connect(OPERATOR, [*followers, sim.leader.name], pin_endpoints=False)
+        kms = sim.connect(OPERATOR, [*followers, quick], pin_endpoints=False)
         for _ in range(12):
             encrypted = await kms.encrypt("key", b"text")
             await asyncio.sleep(0.5)
         return encrypted.header.node_id
 
-    assert set(await asyncio.gather(*(find_node() for _ in range(5)))) == {sim.leader.name}
+    assert set(await asyncio.gather(*(find_node() for _ in range(5)))) == {quick}
 
 
 @simulated(**QUICK)
