@@ -23,7 +23,7 @@ _VARIABLE = {
     r" +": r" +",
 }
 _TOKEN = re.compile("|".join(f"({shown})" for shown in _VARIABLE) + "|.")
-_HEADER = re.compile(r"[A-Z]+  [A-Z/ ]+")
+_HEADER = re.compile(r"[A-Z]+  [A-Z/ -]+")
 
 
 def find_missing(shown: str, output: str) -> list[str]:
