@@ -95,7 +95,7 @@ def test_an_unknown_age_does_not_count_as_young(kms, name):
 def test_csv_and_a_pipe_have_every_column(kms, qkms, name):
     key = kms.create_key(name, labels={"=cmd|'/c calc'!A0": 'a,"b"\n'}, rotation_period=90 * DAY)
     [row] = csv.DictReader(qkms("keys", "list", "--prefix", name, "--csv").stdout.splitlines())
-    assert row["labels"] == "'=cmd|'/c calc'!A0=a,\"b\"\\n"
+    assert row["labels"] == "'=cmd|'/c calc'!A0=" + r'"a,\"b\"\n"'
     assert (row["rotation period"], row["quantum-safe"], row["export"]) == ("90 days", "yes", "NEVER")
     assert datetime.fromisoformat(row["primary since"]).replace(tzinfo=UTC) == key.primary_time.replace(
         microsecond=0

@@ -41,14 +41,16 @@ def test_the_profile_of_a_service_names_nodes_with_dots(qkms: Run) -> None:
     assert load_profile("billing/profile.toml").endpoints.keys() == {"kms1.example.org"}
 
 
-def test_a_renewed_certificate_keeps_its_owner(qkms: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_a_renewed_certificate_keeps_its_owner(qkms: Run) -> None:
     """The operator may be root. The service could not replace a file of root when it renews the certificate."""
     qkms("issue", "service", "billing")
     file = Path("billing/billing.pem").resolve()
-    given = []
-    monkeypatch.setattr(os, "chown", lambda *owner: given.append(owner))
+    os.chown(file, 65532, 65532)
+    before = file.read_bytes()
     qkms("renew", "billing/billing.pem")
-    assert given == [(file, os.geteuid(), os.getegid())]
+    assert file.read_bytes() != before
+    assert (file.stat().st_uid, file.stat().st_gid) == (65532, 65532)
 
 
 def test_a_new_service_gets_the_intermediates_that_the_operator_lacks(qkms: Run) -> None:
