@@ -152,5 +152,5 @@ async def _run_case(case: Case, harness: Harness) -> Verdict:
         reason = str(error)
     except LinkError as error:
         outcome = "unknown" if error.code in _NO_RESPONSE else "deviates"
-        reason = error.message
+        reason = str(error.message)  # a `Text` cannot be encoded as JSON
     return Verdict(case.clause, case.requirement, outcome, reason)
