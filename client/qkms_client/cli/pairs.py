@@ -19,7 +19,7 @@ literal_option = click.option(
 )
 
 
-class LabelName(click.ParamType[str]):
+class LabelName(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.4
     """The name of one label. A pair or a list would silently match no label."""
 
     name = "name"
