@@ -142,6 +142,7 @@ def checkout(healthy: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     (tmp_path / "strict.toml").write_text('[[rules]]\nactions = ["crypto.*"]\n')
     pem = ec.generate_private_key(ec.SECP256R1()).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     (tmp_path / "key.pem").write_bytes(pem)
+    shutil.copy(healthy.payments.profile.certificate, tmp_path / "stolen.pem")
     transfer = rsa.generate_private_key(65537, 2048).public_key()  # what a cloud gives out for an import
     for name, encoding in (("kek.pem", Encoding.PEM), ("WrappingPublicKey.bin", Encoding.DER)):
         (tmp_path / name).write_bytes(transfer.public_bytes(encoding, PublicFormat.SubjectPublicKeyInfo))

@@ -89,7 +89,7 @@ def acceptable_request(method: Any) -> Message:
         if method.name == "UpdateKey"
         else "keys/payments",
         "update_mask": {"paths": ["labels"]},
-        "method": keys.RSA_OAEP_SHA256,
+        "method": "Encrypt" if method.name == "ListBusiest" else keys.RSA_OAEP_SHA256,
         "wrapped_material": bytes(384),
         "policy_id": "one",
         "partner_id": "one",
@@ -115,6 +115,7 @@ def acceptable_request(method: Any) -> Message:
         "set_id": "00112233445566aa",
         "recovery_set_id": "00112233445566aa",
         "restore_id": str(uuid.uuid4()),
+        "prepared": True,
         "part": {"restore_id": str(uuid.uuid4())},
     }
     fields = method.input_type.fields_by_name

@@ -22,6 +22,7 @@ from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
 from qkms_node.consensus.model.messages import Hello
 from qkms_node.consensus.net.frames import frame
+from qkms_node.consensus.net.identity import PROTOCOLS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -160,6 +161,7 @@ def raft_answer(world: World, member: Material) -> bytes:
     """The answer of node-1 to a greeting from node-2, sent with `member`'s certificate."""
     context = ssl.create_default_context(cafile=str(member.ca))
     context.load_cert_chain(member.certificate, member.private_key)
+    context.set_alpn_protocols(PROTOCOLS)
     with (
         socket.create_connection(("127.0.0.1", port_of(world, "raft")), timeout=TIMEOUT_S) as plain,
         context.wrap_socket(plain, server_hostname="localhost") as connection,

@@ -36,6 +36,7 @@ from qkms_client import AsyncClient, Client, batch, errors, load_profile
 
 LIBRARIES = ("click", "cryptography", "google", "grpc", "h2", "jwt", "OpenSSL", "sqlalchemy")
 NEED_EXTRAS = ("qkms_client.console", "qkms_client.testing")
+OTHER_SYSTEMS = ("qkms.system.macos", "qkms.system.windows")
 CONTEXT = {"tenant": "acme"}
 QKMS = Path(sys.executable).with_name("qkms")
 
@@ -59,7 +60,7 @@ def list_modules():
         top = Path(package.__file__).parent
         for path in sorted(top.rglob("*.py")):
             name = ".".join(path.relative_to(top.parent).with_suffix("").parts).removesuffix(".__init__")
-            if not name.startswith(NEED_EXTRAS) and not name.endswith("__main__"):
+            if not name.startswith(NEED_EXTRAS + OTHER_SYSTEMS) and not name.endswith("__main__"):
                 yield name, path
 
 

@@ -151,6 +151,7 @@ async def test_upgrade_salts_the_mark_of_an_erased_key(tmp_path):
     old = unpack("unsalted_mark", tmp_path)
     assert confirms(old.ledger, "orders", 1, secret(1))
     async with upgrade(tmp_path, old) as node:
+        await wait_for(node, lambda state: state.active_epoch == 2)  # the recorded root is overdue
         await check_mark(node)
 
 

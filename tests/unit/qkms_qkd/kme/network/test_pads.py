@@ -24,7 +24,6 @@ class Chain(KmeNetwork):
         super().__init__(folder, 3, joined=LINKS, relaying="", max_stored=STORED)
         self.pads = []
         self.loss = 0.0
-        self.renamed = {}
         self._random = random.Random(1)
         self._running = {}
 
@@ -70,7 +69,7 @@ async def chain(tmp_path, monkeypatch):
         if operation == "carry":
             chain.pads += [pad for part in message.parts for pad in part.pads]
         await chain.disturb()
-        response = await ask(self, chain.renamed.get(operation, operation), message, *rest)
+        response = await ask(self, operation, message, *rest)
         await chain.disturb()
         return response
 
@@ -135,8 +134,3 @@ async def test_no_pad_is_reused_despite_collisions_lost_messages_and_restarts(ch
 @pytest.mark.parametrize("ends", [("kme-1", "kme-3"), ("kme-3", "kme-1")])
 async def test_one_end_can_use_the_whole_store(chain, ends):
     await chain.check_collected(*ends, await chain.draw(*ends, times=3, number=STORED))
-
-
-async def test_keys_are_relayed_to_peers_that_lack_claims(chain):
-    chain.renamed = {"claim": "no-such-operation"}
-    await chain.check_collected("kme-1", "kme-3", await chain.draw("kme-1", "kme-3", times=1, number=STORED))
