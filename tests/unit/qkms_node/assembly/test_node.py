@@ -55,7 +55,7 @@ async def test_failing_housekeeping_is_reported_and_resumes(tmp_path, monkeypatc
         failed = asyncio.create_task(local.node.wait_failed())
         await eventually(lambda: base.metrics.health["read"])
         assert not count_findings()
-        steps = {Sweeper: "_sweep", Rejoining: "_step", Supersession: "follow_mark", Health: "_update"}
+        steps = {Sweeper: "_is_due", Rejoining: "_step", Supersession: "follow_mark", Health: "_update"}
         with monkeypatch.context() as patch:
             for owner, step in steps.items():
                 patch.setattr(owner, step, fail)
