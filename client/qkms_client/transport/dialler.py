@@ -144,7 +144,7 @@ class Dialler(BaseClient, ABC):
         was_away, seen = port.was_away, len(port.certificates)
         resumes = was_away and bool(port.certificates) and not port.has_several
         yield from self._check(node, port, node.address, timeout, resumes=resumes)
-        node.is_stranger |= len(port.certificates) > seen and (was_away or seen > 0)
+        node.has_new_certificate |= len(port.certificates) > seen and (was_away or seen > 0)
         if was_away and self._shared.router.is_lost:
             node.returned_at = time.monotonic()
         alike = [other for other in self._shared.nodes if other.is_listed] if node.is_listed else [node]

@@ -119,8 +119,8 @@ class Node:
     """Whether it has responded in the newest history. It `is_outdated` if it has responded in an earlier one."""
     is_outdated: bool = False
     has_named_site: bool = False
-    is_stranger: bool = False
-    """Whether it has returned with a new certificate, and not yet shown the state that the client has seen."""
+    has_new_certificate: bool = False
+    """It is cleared once the node has shown the cluster and the revision that the client has seen."""
 
     round_trip: float | None = None
     measurement: Measurement = field(default_factory=Measurement)

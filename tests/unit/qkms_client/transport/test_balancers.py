@@ -160,6 +160,22 @@ async def test_a_renewed_node_that_cannot_name_the_members_is_used_again(cluster
     await sdk.close()
 
 
+async def test_a_cluster_of_another_name_gets_calls_only_after_a_restore(cluster, kind):
+    response = cluster_pb2.ListEndpointsResponse(header=header(500), cluster_id="staging")
+    sdk = await restart_as(cluster, kind, Identity("node", "node-9"))
+    sdk.client._shared.directory.cluster_id = "production"
+    cluster.on_all("ClusterService/ListEndpoints", cluster_pb2.ListEndpointsRequest, lambda *_: response)
+    before = cluster.total(GET)
+    await sdk("list_nodes", timeout=1)  # it asks for the members, as a poll does
+    with pytest.raises(errors.RevisionNotReached, match="the cluster staging has taken the address of node-1"):
+        await sdk("get_key", "payments", timeout=patient(1))
+    assert cluster.total(GET) == before
+
+    response.header.history = 1
+    await sdk("get_key", "payments")
+    await sdk.close()
+
+
 async def test_a_server_of_the_same_ca_at_the_address_gets_no_call(cluster, kind):
     sdk = await restart_as(cluster, kind, Identity("kme", "kme-1"))
     before = cluster.total(GET)
