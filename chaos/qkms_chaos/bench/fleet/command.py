@@ -70,7 +70,7 @@ def _parse_share(_: click.Context, __: click.Parameter, text: str | None) -> flo
     type=Duration(1, 600),
     default=30.0,
     show_default=True,
-    help="How long the steady cost is measured.",
+    help="How long the steady cost is measured, after a warm-up of three times as long.",
 )
 @click.option(
     "--timeout",
@@ -107,7 +107,7 @@ def bench_services_command(
       restart  all nodes are killed, and start again after 30 s
       hang     all nodes hang for 20 s
 
-    The event `return` runs only on request. It takes four minutes, and measures the nodes' CPU time for one
+    The event `return` runs only on request. It takes six minutes, and measures the nodes' CPU time for one
     service's return after a restart.
 
     The fleet is well once a node has responded to 99% of the services, and at most 1% of the requests of ten

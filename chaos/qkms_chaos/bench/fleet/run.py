@@ -22,6 +22,9 @@ IDLE_S = 15.0
 AFTERMATH_S = 120.0
 """After a restart, clients go on connecting and measuring for this long."""
 RETURN_STEADY_S = 60.0
+WARM_UP_PERIODS = 3
+"""A fleet runs for so many times `Plan.steady_s` before its cost counts. In their first minutes, the services move
+to the crypto port and measure the nodes, which doubles that cost."""
 GROWTH_PER_S = 20.0
 """The services that start each second, unless all start at once."""
 COUNT_S = 1.0
@@ -141,6 +144,8 @@ class _Run:
 
     def run(self) -> None:
         self._start()
+        if self._is_well and not {"steady", "return"}.isdisjoint(self._plan.events):
+            self._follow("warming up", WARM_UP_PERIODS * self._plan.steady_s)
         steps = {"steady": self._measure_steady_cost, "restart": self._restart, "hang": self._hang}
         steps["return"] = self._measure_return
         chosen = [(event, step) for event, step in steps.items() if event in self._plan.events]
