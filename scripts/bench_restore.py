@@ -63,6 +63,7 @@ def main() -> None:
             "restore",
             backups,
             "--timeout=10m",
+            "--ignore-signature",  # The new node has another CA.
         ]
         for name, more in (("dry run", ["--dry-run"]), ("restore", [])):
             print(f"{name}: {_measure([*command, *more], shares)}; {_describe_memory(world)}", flush=True)

@@ -14,7 +14,13 @@ from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_choice import branch_option, choose_each_history, find_audit_copy, find_segments
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret, read_secrets_of
 from qkms_client.cli.backup_search import search_backups
-from qkms_client.cli.commands.backups.restore import STEP_S, build_progress, check_signature, list_folders
+from qkms_client.cli.commands.backups.restore import (
+    STEP_S,
+    build_progress,
+    check_signature,
+    list_folders,
+    signature_option,
+)
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.secret_route import choose_recipient
@@ -36,6 +42,7 @@ from qkms_client.types.restore import VersionRecovery
     help="The audit log after the backup, for later compromises; may be repeated. Default: `audit` beside FILE.",
 )
 @click.option("--no-audit", is_flag=True, help="Take no compromises from `audit` or later states beside FILE.")
+@signature_option
 @branch_option
 @click.option("--node", help="Recover through this node, in your site. Default: the profile's first.")
 @secrets.passphrase_file
@@ -50,6 +57,7 @@ def recover(
     dry_run: bool,
     audit: tuple[Path, ...],
     no_audit: bool,
+    ignore_signature: bool,
     branch: str,
     node: str | None,
     passphrase_file: str | None,
@@ -78,11 +86,14 @@ def recover(
         audit = (beside,)
     segments = None if file == STREAM else find_segments(Path(file))
     folders = [] if no_audit else list_folders(Path(file), segments, audit, is_chosen=is_folder)
-    for path in filter(lookup.is_file, backups if file != STREAM else ()):
-        check_signature(settings, path, is_chosen=is_folder)
     with open_seekable(file) as source, settings.client() as client:
-        if not is_made_before(read_info(source), at):
+        if not is_made_before(info := read_info(source), at):
             raise click.UsageError(f"{file} has changes from after --at; name an older backup")
+        if not ignore_signature:
+            check_signature(settings, file, info, dry_run=dry_run)
+            for path in backups[1:]:
+                with open_seekable(str(path)) as other:
+                    check_signature(settings, str(path), read_info(other), dry_run=dry_run)
         if len(backups) == 1:
             passphrase, shares = read_backup_secret(source, passphrase_file, share_files, has_others=bool(folders))
         else:

@@ -216,7 +216,8 @@ async def test_a_compromise_in_a_later_history_survives_a_recovery(site):
         await kms.delete_key("leaked")
         await site.wait_until_written()
         await site.wait_until_copied(b"delete_key")
-        assert await recover(site, site.folder, "leaked") == {"keys/leaked/versions/1": ("COMPROMISED", True)}
+        found = await recover(site, site.folder, "leaked", "--ignore-signature")  # The first node had another CA.
+        assert found == {"keys/leaked/versions/1": ("COMPROMISED", True)}
 
 
 async def test_a_rehearsal_is_told_from_a_restore_even_if_production_is_idle(site, monkeypatch):

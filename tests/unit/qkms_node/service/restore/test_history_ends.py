@@ -124,7 +124,7 @@ async def test_without_an_audit_copy_a_revocation_stays_unless_it_is_skipped(sit
         for command, _ in withdrawals.values():
             await execute(site, command)
     async with local_node(site.home / "new") as node:
-        words = "restore", site.folder, "--audit-until", moment
+        words = "restore", site.folder, "--audit-until", moment, "--ignore-signature"
         planned = await site.run_command(node, *words, "--dry-run")
         [number] = re.findall(r"record (\d+): revoke_grant", planned.stdout)
         done = await site.run_command(node, *words, "--skip-record", number)
@@ -220,6 +220,34 @@ async def test_unreadable_or_missing_segments_fail_and_a_link_hides_no_signature
     locate_signature(site.list()[0]).write_text("{}")
     async with local_node(site.home / "new") as node:
         assert "nothing proves that a node wrote" in (await site.run_command(node, "restore", link)).stderr
+
+
+async def test_a_backup_without_a_signature_under_the_profiles_ca_is_refused(site):
+    async with site.run():
+        await begin(site)
+        await site.wait_until_written()
+        recover = "recover", site.folder, "sound"
+        assert (await site.run_command(site.node, *recover)).returncode == 0
+        shutil.copytree(site.folder, copy := site.home / "copy")
+        for signature in copy.glob("*.signature"):
+            signature.unlink()
+        for source in (copy, next(copy.glob("*.backup"))):
+            unsigned = await site.run_command(site.node, "recover", source, "sound")
+            assert unsigned.returncode == UNTRUSTED
+            assert ".signature is missing" in unsigned.stderr
+    async with local_node(site.home / "new") as node, AsyncClient(node.profile()) as kms:
+        planned = await site.run_command(node, "restore", site.folder, "--dry-run")
+        assert planned.returncode == 0
+        assert "--ignore-signature" in planned.stderr
+        foreign = await site.run_command(node, "restore", site.folder)
+        assert foreign.returncode == UNTRUSTED
+        assert re.search("(?s)is not from this CA.*what to do: .*--ignore-signature", foreign.stderr), (
+            foreign.stderr
+        )
+        with pytest.raises(errors.KeyNotFound):
+            await kms.get_key("sound")
+        assert (await site.run_command(node, "restore", site.folder, "--ignore-signature")).returncode == 0
+        assert (await kms.get_key("sound")).primary_version == 1
 
 
 async def test_a_recovery_counts_against_the_limit_of_keys(site):

@@ -59,7 +59,7 @@ async def test_a_folder_restores_what_followed_its_empty_backup_or_ends_at_a_tim
         await fill(site, ["later"])
         assert ", 2 keys" in (await site.run_command(site.node, "check", site.folder)).stdout
     async with local_node(site.home / "new") as node, AsyncClient(node.profile()) as kms:
-        restore = ("restore", site.folder)
+        restore = ("restore", site.folder, "--ignore-signature")  # The new node has another CA.
         cut = json.loads(
             (await site.run_command(node, *restore, "--dry-run", "--json", "--audit-until", before)).stdout
         )
@@ -187,7 +187,7 @@ async def test_changes_under_a_new_root_need_its_backup(site):
         assert (report.restored["keys"], warnings) == (2, "")
         ciphertext = await kms.encrypt("a", b"x")
     async with local_node(site.home / "new") as node, AsyncClient(node.profile()) as kms:
-        assert (await site.run_command(node, "restore", site.folder)).returncode == 0
+        assert (await site.run_command(node, "restore", site.folder, "--ignore-signature")).returncode == 0
         assert (await kms.decrypt("a", ciphertext)).plaintext == b"x"
 
 
