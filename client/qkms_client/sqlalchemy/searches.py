@@ -1,4 +1,4 @@
-"""Tests a column before its first search, because a search cannot tell a missing row from one with another index.
+"""Tests a column before its first search or unique write, which both overlook a row with another index.
 
 After a table is renamed, or a filled column gets an `index_key`, no stored index matches any more. One stored
 row shows that. It is a sample: only `reencrypt` reads every row.
@@ -21,7 +21,7 @@ _PASSED: WeakKeyDictionary[sa.Dialect, set[object]] = WeakKeyDictionary()
 
 
 def require_searchable(cells: Cells, searched: Any) -> None:
-    """Raises CiphertextRejected, in every search until `reencrypt` has run, if the sample would not be found."""
+    """Raises CiphertextRejected, each time until `reencrypt` has run, if the sample would not be found."""
     if (execution := find_execution()) is None:
         return
     passed = _PASSED.setdefault(execution.dialect, set())

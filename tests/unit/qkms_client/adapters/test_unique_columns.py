@@ -149,6 +149,7 @@ def test_only_a_key_with_several_versions_costs_a_query(db, kms, engine, monkeyp
         db.run(users.insert().values(email=email))
         return [each for each in calls if each != "SHOW"]
 
+    assert write("first") == ["SELECT", "mac", "INSERT"]  # It tests a stored value, once in each process.
     assert write("a") == ["mac", "INSERT"]
     db.rotate()
     assert write("b") == ["mac", "batch", "SELECT", "INSERT"]
