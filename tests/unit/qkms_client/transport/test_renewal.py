@@ -65,6 +65,7 @@ def certificate(profile: Profile) -> x509.Certificate:
 async def test_a_running_client_renews_its_certificate_before_it_expires(node: LocalNode) -> None:
     profile = ending(node, ALICE, timedelta(days=10))
     profile.private_key.chmod(0o640)
+    old_mode = profile.private_key.stat().st_mode
     old = certificate(profile)
     old_key = profile.private_key.read_bytes()
     async with AsyncClient(replace(profile, renew=True)) as client:
@@ -80,7 +81,7 @@ async def test_a_running_client_renews_its_certificate_before_it_expires(node: L
     assert (new.subject, names[1]) == (old.subject, names[0])
     assert new.not_valid_after_utc - old.not_valid_after_utc > timedelta(days=70), "as long as the old one"
     assert profile.private_key.read_bytes() != old_key
-    assert profile.private_key.stat().st_mode & 0o777 == 0o640
+    assert profile.private_key.stat().st_mode == old_mode
     assert not await asyncio.to_thread(renew, profile, only_if_needed=True)
 
 
