@@ -10,7 +10,7 @@ starts after all, and gets that refusal as the result of its own first attempt. 
 """
 
 from collections.abc import Sequence
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Any
 
 from google.protobuf.message import Message
@@ -50,15 +50,7 @@ def run(flows: Sequence[Flow[Any]]) -> Flow[list[Any]]:
         if checking := [call for call in sending if call.step.method.path not in BY_PATH]:
             yield from _check(checking)
         elif sending:
-            message = _select_batch(sending)
-            chosen = set(message)
-            node = message[0].step.endpoint
-            others = [call for call in sending if call not in chosen and call.step.endpoint == node]
-            event = yield from _send(message)
-            if isinstance(event.error, Unavailable | DeadlineExceeded):
-                # Otherwise each further message would wait for this node as well.
-                for call in others:
-                    call.deliver(split_event(event, call.count))
+            yield from _send_in_turn(sending)
         elif pausing:
             event = yield Pause(max(call.step.seconds for call in pausing if isinstance(call.step, Pause)))
             for call in pausing:
@@ -184,6 +176,26 @@ def _check(calls: list[_Call]) -> Flow[None]:
             call.advance(event if event.error is None else Event(event.time, error=_copy(event.error)))
 
 
+def _send_in_turn(sending: list[_Call]) -> Flow[None]:
+    """Sends one message after another, until one of them leaves a call without its result.
+
+    Only then does `run` look at all calls again. After every message, that would take quadratic time.
+    """
+    while sending:
+        message = _select_batch(sending)
+        node = message[0].step.endpoint
+        sent = [each for call in message for each in (call, *call.followers)]
+        sending = list(filterfalse(set(message).__contains__, sending))
+        event = yield from _send(message)
+        if isinstance(event.error, Unavailable | DeadlineExceeded):
+            for call in sending:
+                if call.step.endpoint == node:  # otherwise each further message would wait for this node as well
+                    call.deliver(split_event(event, call.count))
+            return
+        if any(call.step is not None for call in sent):
+            return
+
+
 def _select_batch(sending: list[_Call]) -> list[_Call]:
     """Returns the calls that can share one message with the first.
 
@@ -194,6 +206,8 @@ def _select_batch(sending: list[_Call]) -> list[_Call]:
     count = 0
     chosen = []
     for call in sending:
+        if call.follower_bytes > room:  # this spares `ByteSize`, which encodes the request
+            continue
         size = call.step.request.ByteSize() + FRAMING_BYTES + call.follower_bytes
         if (call.step.endpoint, call.step.metadata) != (first.endpoint, first.metadata) or size > room:
             continue
