@@ -63,7 +63,7 @@ def copy_payload(source: BinaryIO, write: Write, file_key: bytes, done: Progress
 
 
 def _read_nonce(source: BinaryIO) -> bytes:
-    nonce = _read_exactly(source, _NONCE)
+    nonce = wrap_source(source).read(_NONCE)
     if len(nonce) != _NONCE:
         raise FileRejected("the file is truncated")
     return nonce
@@ -81,19 +81,16 @@ def _decrypt_chunk(cipher: ChaCha20Poly1305, number: int, chunk: bytes, last: bo
 
 def _read_chunks(source: BinaryIO, size: int) -> Iterator[tuple[int, bytes, bool]]:
     """Numbered chunks, and whether each is the last; an empty file has one empty chunk."""
+    read = wrap_source(source).read
     number = 0
-    chunk = _read_exactly(source, size)
+    chunk = read(size)
     while True:
-        following = _read_exactly(source, size) if len(chunk) == size else b""
+        following = read(size) if len(chunk) == size else b""
         yield number, chunk, not following
         if not following:
             return
         number = number + 1
         chunk = following
-
-
-def _read_exactly(source: BinaryIO, size: int) -> bytes:
-    return wrap_source(source).read(size)
 
 
 def _chunk_nonce(number: int, last: bool) -> bytes:

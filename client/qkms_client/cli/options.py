@@ -22,6 +22,7 @@ from qkms_client.types.enums import Grade
 if TYPE_CHECKING:
     from qkms_client.cli.command_client import CommandClient
     from qkms_client.cli.crypto_client import CryptoClient
+    from qkms_client.cli.file_client import FileClient
     from qkms_client.consistency import Consistency
     from qkms_client.profile import Profile
 
@@ -52,6 +53,11 @@ class Settings:
     def crypto_client(self) -> "CryptoClient":
         """Like `client`, for a command that only uses a key. It starts faster."""
         kind: type[CryptoClient] = load_module("qkms_client.cli.crypto_client").CryptoClient
+        return kind(self.load_profile())
+
+    def file_client(self) -> "FileClient":
+        """Like `crypto_client`, for a command that encrypts or decrypts a file."""
+        kind: type[FileClient] = load_module("qkms_client.cli.file_client").FileClient
         return kind(self.load_profile())
 
     def load_profile(self) -> "Profile":
