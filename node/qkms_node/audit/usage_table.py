@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
+from operator import itemgetter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -42,6 +43,8 @@ ORDER BY key, version, principal, method LIMIT ?
 
 Position = tuple[str, int, str, str]
 """The first four fields of a row, by which the rows are ordered."""
+Addition = tuple[str, int, str, str, int, int, int, int]
+"""The fields of a `Row`. A plain tuple is quicker to build and to bind."""
 
 
 class Row(NamedTuple):
@@ -90,10 +93,11 @@ class UsageTable:
             found = database.execute("SELECT length, digest, since_ms FROM progress").fetchone()
         return found and Progress(Head(found[0], found[1]), found[2])
 
-    def add(self, rows: Iterable[Row], progress: Progress) -> Progress:
+    def add(self, rows: Iterable[Addition], progress: Progress) -> Progress:
         """Adds calls, and returns the stored progress. That begins later if old rows had to make room."""
         with self._open() as database:
-            added = database.executemany(_ADD, sorted(rows)).rowcount
+            # In the order of the keys, each page is read once. Comparing whole rows would take five times as long.
+            added = database.executemany(_ADD, sorted(rows, key=itemgetter(0))).rowcount
             if self._most_rows is None or self._most_rows + added > self.max_rows:
                 [count] = database.execute("SELECT count(*) FROM uses").fetchone()
             else:

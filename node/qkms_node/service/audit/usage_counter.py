@@ -24,7 +24,7 @@ from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.records import Fields, decode_fields, decode_intact
 from qkms_node.audit.segments import Block, blocks_after
 from qkms_node.audit.tally import Tally
-from qkms_node.audit.usage_table import Progress, Row, UsageTable
+from qkms_node.audit.usage_table import Addition, Progress, UsageTable
 from qkms_node.service.audit.filters import list_used_keys
 from qkms_node.service.audit.reader import CALLS
 from qkms_qkd.unreadable import UNREADABLE
@@ -205,14 +205,13 @@ class _Reading:
             )
 
 
-def _list_rows(tally: Tally) -> Iterator[Row]:
+def _list_rows(tally: Tally) -> Iterator[Addition]:
     """Leaves out denied calls, so that nobody can add rows for a key that is not theirs to use."""
     for (versions, principal, method, code), (first_ms, last_ms, calls) in tally.counts.items():
         if code == "PERMISSION_DENIED":
             continue
+        failed = 0 if code == "OK" else calls
         for name in versions:
             key_id, _, number = name.removeprefix("keys/").rpartition("/versions/")
             if number.isdecimal() and len(number) <= 10:
-                yield Row(
-                    key_id, int(number), principal, method, first_ms, last_ms, calls, 0 if code == "OK" else calls
-                )
+                yield key_id, int(number), principal, method, first_ms, last_ms, calls, failed
