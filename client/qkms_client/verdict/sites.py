@@ -74,8 +74,6 @@ def check_sites(found: Survey) -> Iterator[Finding]:
 def check_connections(found: Survey) -> Iterator[Finding]:
     """Yields a finding for each running member that has lost the quorum because it cannot reach another."""
     views = {node: status for node, status in found.statuses.items() if not is_superseded(status)}
-    if any(each.code == "release-too-old" for status in views.values() for each in status.findings):
-        return  # That finding has the cause, and the network is probably sound.
     reached = {
         node: {member.id for member in status.members if member.connected and not member.silent} | {node}
         for node, status in views.items()
@@ -85,6 +83,10 @@ def check_connections(found: Survey) -> Iterator[Finding]:
     behind |= {member.id for member in found.members if member.condition is Condition.DOWN} & running
     behind -= list_slow_disks(found)
     broken = {tuple(sorted((node, peer))) for node in views for peer in running - reached[node]}
+    for node, status in views.items():  # A refused release has its own finding, and is no fault of the network.
+        broken -= {
+            tuple(sorted((node, each.subject))) for each in status.findings if each.code == "release-too-old"
+        }
     places = {member.id: f"{member.id} ({member.site})" if member.site else member.id for member in found.members}
     for one, other in sorted(pair for pair in broken if not behind.isdisjoint(pair)):
         if one in places and other in places:

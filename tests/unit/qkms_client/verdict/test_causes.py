@@ -78,8 +78,13 @@ def test_an_overload_is_one_finding_and_the_headline_does_not_claim_that_calls_w
 
 def test_a_refused_release_is_not_blamed_on_the_network():
     responses = cut_fibre(has_raft=False)
-    assert "connection-broken" in [each.name for each in judge(responses, NOW, CALLER).findings]
-    responses["w1"] = change(responses["w1"], findings=send(Report("release-too-old", "e1 runs 0.11.0")))
-    names = [each.name for each in judge(responses, NOW, CALLER).findings]
-    assert "release-too-old" in names
-    assert "connection-broken" not in names
+
+    def list_broken():
+        return [
+            each.subjects for each in judge(responses, NOW, CALLER).findings if each.name == "connection-broken"
+        ]
+
+    assert list_broken() == [("e1", "w1"), ("e1", "w2")]
+    responses["w1"] = change(responses["w1"], findings=send(Report("release-too-old", "e1 runs 0.11.0", "e1")))
+    assert "release-too-old" in [each.name for each in judge(responses, NOW, CALLER).findings]
+    assert list_broken() == [("e1", "w2")]
