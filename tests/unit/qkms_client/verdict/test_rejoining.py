@@ -55,6 +55,15 @@ def test_either_end_of_a_link_can_refuse_for_any_reason(broken, fault):
     assert ask("w2", describe(), links) == ""
 
 
+def test_a_link_that_one_end_omits_delivers_no_keys():
+    links = report_links(describe()) | {"w1": []}
+    for node in ("e1", "w1"):
+        assert "w1 has no KME for its link to e1" in ask(node, describe(), links)
+    assert ask("w2", describe(), links) == ""
+    while_changing = at("e1", describe("prefer_qkd"), settings=describe()["e1"].settings)
+    assert ask("w1", while_changing, links, will_require=True) == ""
+
+
 def test_no_answer_means_no_restart_where_keys_are_required():
     responses = describe(e1="behind nat")
     for node in SITES:
