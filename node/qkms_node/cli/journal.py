@@ -149,8 +149,13 @@ def continue_alone(
             newer = "" if takes_over or ignores_backups else failover.explain_newer_backups(config, survivor)
             refusal = [f"\nWith --yes alone, this command will refuse, because {newer}"] if newer else []
             raise NotChanged("\n".join([warning, *doubtful, *refusal]))
-        signers = [other for other in list_unknown_cas(losses.compute_state(survivor)) if other != me]
-        asyncio.run(failover.fail_over(config, survivor, takes_over=takes_over, ignores_backups=ignores_backups))
+        state = losses.compute_state(survivor)
+        signers = [other for other in list_unknown_cas(state) if other != me]
+        asyncio.run(
+            failover.fail_over(
+                config, survivor, takes_over=takes_over, ignores_backups=ignores_backups, revision=state.revision
+            )
+        )
     lines = [f"{me} is now the only member of {config.cluster.id}. Start it, and then:"]
     if config.ca is None or config.ca.key_file is None:
         lines.append(f"  qkms cert intermediate {me} --ca FOLDER    # unless it signs certificates already")

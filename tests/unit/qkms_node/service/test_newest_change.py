@@ -52,6 +52,12 @@ def test_a_folder_without_changes_stops_no_recovery(config, content):
     restore(config)
 
 
+def test_a_known_revision_needs_no_replay_of_the_journal(config, monkeypatch):
+    monkeypatch.setattr(newest_change._Search, "run", lambda _: newest_change.Change(9, 0))
+    assert explain_newer_backups(config, None, 9) == ""
+    assert "lacks the newest" in explain_newer_backups(config, None, 8)
+
+
 def test_a_folder_that_hangs_is_unknown(config, monkeypatch):
     released = threading.Event()
     monkeypatch.setattr(newest_change, "PATIENCE_S", 0.01)
