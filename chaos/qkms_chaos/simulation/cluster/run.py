@@ -40,10 +40,9 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     add_late_change,
     add_lead_times,
     add_lost_minority,
+    add_nearby,
     add_recovery_keys,
     add_revocations,
-    add_revoked_principal,
-    add_slow_disks,
     add_token_faults,
     add_witness_faults,
     draw_episodes,
@@ -133,8 +132,9 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     episodes = add_encryptors(runtime.make_rng("encryptors"), plan, episodes)
     episodes = add_copy(runtime.make_rng("copies"), plan, episodes)
     episodes = add_late_change(runtime.make_rng("late changes"), episodes)
-    episodes = add_slow_disks(runtime.make_rng("slow disks"), episodes)
-    return plan, add_revoked_principal(runtime.make_rng("revoked principal"), episodes)
+    episodes = add_nearby(runtime.make_rng("slow disks"), episodes, "slow-disks", lead_s=3, lasts_s=(4, 12))
+    rng = runtime.make_rng("revoked principal")
+    return plan, add_nearby(rng, episodes, "revoke-principal", lead_s=1, lasts_s=(0, 2))
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:

@@ -263,13 +263,15 @@ def add_late_change(rng: random.Random, episodes: list[Episode]) -> list[Episode
     return [*episodes, Episode(len(episodes), 0.0, "outlive-refusal", 0.0, LEADER, phase)]
 
 
-def add_slow_disks(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
-    """Slows disks in some runs, from shortly before an episode of the first phase."""
+def add_nearby(
+    rng: random.Random, episodes: list[Episode], kind: str, *, lead_s: float, lasts_s: tuple[float, float]
+) -> list[Episode]:
+    """Adds an episode of this kind to some runs. It begins up to `lead_s` before an episode of the first phase."""
     if rng.random() >= 0.25:
         return episodes
     near = rng.choice([each for each in episodes if not each.phase])
-    start = max(0.0, near.start - rng.uniform(0, 3))
-    return [*episodes, Episode(len(episodes), start, "slow-disks", rng.uniform(4, 12), near.member)]
+    start = max(0.0, near.start - rng.uniform(0, lead_s))
+    return [*episodes, Episode(len(episodes), start, kind, rng.uniform(*lasts_s), near.member)]
 
 
 def add_revocations(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
@@ -282,15 +284,6 @@ def add_revocations(rng: random.Random, episodes: list[Episode]) -> list[Episode
         Episode(number, max(0.0, near.start + rng.uniform(-0.5, 0.5)), kind, 0.0, near.member, near.phase)
         for number, (kind, near) in enumerate(drawn, len(episodes))
     ]
-
-
-def add_revoked_principal(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
-    """Lets some runs revoke a principal with a token and a grant, close to an episode of the first phase."""
-    if rng.random() >= 0.25:
-        return episodes
-    near = rng.choice([each for each in episodes if not each.phase])
-    start = max(0.0, near.start - rng.uniform(0, 1))
-    return [*episodes, Episode(len(episodes), start, "revoke-principal", rng.uniform(0, 2), near.member)]
 
 
 def _draw_subset(rng: random.Random, kinds: Kinds) -> dict[str, float]:
