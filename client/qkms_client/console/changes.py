@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 
+from qkms.grace_period import LONG_GRACE_MS, extend_grace
 from qkms_client.aio.client import AsyncClient
 from qkms_client.console.key_states import (
     explain_outage,
@@ -19,8 +20,7 @@ from qkms_client.descriptions.key_updates import surprises_verifiers
 from qkms_client.descriptions.versions import describe_loss
 from qkms_client.types import Key, KeyDeletion, KeyRotation, KeyState, KeyVersion, NodeStatus, VersionState
 
-DAY = timedelta(days=1)
-LONG_GRACE = timedelta(days=32)
+LONG_GRACE = timedelta(milliseconds=LONG_GRACE_MS)
 _GRACE_SETTING = "limits.default_destroy_grace_ms"
 _ENDED = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
 
@@ -235,12 +235,10 @@ def _destroy(
 def predict_grace(node: NodeStatus, *, is_old: bool) -> timedelta | None:
     """Returns the grace period that a node would choose, or None if it does not report its settings.
 
-    `is_old` is true for an old version of a key in use. The rule is that of the ledger's `choose_grace`, which
-    nodes of 0.12.0 lack.
+    `is_old` is true for an old version of a key in use. Nodes of 0.12.0 give it no longer period.
     """
     value = node.settings.get(_GRACE_SETTING, "")
     if node.witness or not value.isdecimal():
         return None
-    configured = timedelta(milliseconds=int(value))
-    is_long = is_old and configured >= DAY and not node.version.startswith("0.12.")
-    return max(configured, LONG_GRACE) if is_long else configured
+    is_extended = is_old and not node.version.startswith("0.12.")
+    return timedelta(milliseconds=extend_grace(int(value)) if is_extended else int(value))
