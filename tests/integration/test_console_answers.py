@@ -224,8 +224,12 @@ def test_a_text_under_an_old_rsa_version_decrypts_as_it_was(rig):
     open_change(page, "Try an encryption rsa")
     page.get_by_label("Ciphertext").fill(ciphertext)
     dialog.get_by_role("button", name="Decrypt").click()
+    expect(dialog).to_contain_text("Enter the version")
+    page.get_by_label("Version, which").fill("1")
+    dialog.get_by_role("button", name="Decrypt").click()
     expect(dialog).to_contain_text("Decrypted with version 1")
     assert page.locator(".qk-verbatim").inner_text() == text
+    assert {each.version for each in rig.alice.key_usage("rsa").uses} == {1}
     survey(page, "decrypt")
     page.get_by_label("Ciphertext").fill("AAAA")
     expect(dialog).not_to_contain_text("Decrypted")

@@ -3,20 +3,17 @@
 import base64
 import binascii
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 
 from nicegui import ui
 
-from qkms_client.aio.client import AsyncClient
 from qkms_client.console.approvals import run_in_dialog
-from qkms_client.console.key_states import name_grade, name_unusable, split_versions
-from qkms_client.console.layout import action_button, caption, open_dialog
+from qkms_client.console.key_states import name_grade
+from qkms_client.console.layout import action_button, open_dialog
 from qkms_client.console.monitor import Monitor
-from qkms_client.errors import CiphertextRejected, QkmsError
+from qkms_client.errors import QkmsError
 from qkms_client.types import Key, PublicKeyFormat
 from qkms_client.types.algorithms import PUBLIC_KEY_ENCRYPTION
-from qkms_client.types.secret import Decrypted
 
 _COPY = """() => navigator.clipboard.writeText(getElement(%d).inputValue)
   .then(() => emit(true), () => emit(false))"""
@@ -47,13 +44,12 @@ def add_public_key_button(monitor: Monitor, key: Key, version: int) -> None:
 def _open_encryption(monitor: Monitor, key: Key) -> None:
     client = monitor.client
     is_rsa = key.algorithm in PUBLIC_KEY_ENCRYPTION
-    versions: dict[bytes, int] = {}  # a ciphertext of RSA-OAEP does not name its version
 
     async def encrypt() -> str:
         ciphertext.set_value("")
         made = await client.encrypt(key, plaintext.value.encode(), context=parse_pairs(context.value, "context"))
         ciphertext.set_value(base64.b64encode(made.ciphertext).decode())
-        versions[made.ciphertext] = made.version
+        version.set_value(made.version)
         return f"Encrypted with version {made.version}, grade {name_grade(key, made.grade)}."
 
     async def decrypt() -> str:
@@ -61,11 +57,10 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
             data = base64.b64decode("".join(ciphertext.value.split()), validate=True)
         except (binascii.Error, ValueError):
             raise ValueError("The ciphertext is not base64.") from None
-        if is_rsa and data not in versions:
-            opened = await _try_versions(client, key, data)
-        else:
-            pairs = parse_pairs(context.value, "context")
-            opened = await client.decrypt(key, data, version=versions[data] if is_rsa else None, context=pairs)
+        if is_rsa and not version.value:
+            raise ValueError("Enter the version that has made this ciphertext.")
+        pairs = parse_pairs(context.value, "context")
+        opened = await client.decrypt(key, data, version=int(version.value) if is_rsa else None, context=pairs)
         try:
             decrypted.set_text(opened.plaintext.decode())
         except UnicodeDecodeError:
@@ -95,9 +90,10 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
         context = _add_text("Context: NAME=VALUE on each line", "\n".join(f"{n}=" for n in key.required_context))
         context.set_visibility(not is_rsa)
         ciphertext = _add_text("Ciphertext in base64").classes("qk-code")
-        if is_rsa:
-            caption("A ciphertext of RSA-OAEP names no version, so Decrypt tries each, the newest first.")
-        fields = [field.on_value_change(forget) for field in (plaintext, context, ciphertext)]
+        # Trying each version would count as a use of all those that fail.
+        version = ui.number("Version, which RSA-OAEP does not record", min=1, max=2**32 - 1, precision=0)
+        version.props("outlined dense").classes("w-full").set_visibility(is_rsa)
+        fields = [field.on_value_change(forget) for field in (plaintext, context, ciphertext, version)]
         result = ui.label().classes("w-full qk-wrap").props('role="status"')
         decrypted = ui.label().classes("qk-verbatim")
         decrypted.bind_visibility_from(decrypted, "text", backward=bool)
@@ -108,17 +104,6 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
                 ui.button("Decrypt", on_click=partial(show, decrypt)).props("outline no-caps"),
                 ui.button("Encrypt", on_click=partial(show, encrypt)).props("no-caps"),
             ]
-
-
-async def _try_versions(client: AsyncClient, key: Key, ciphertext: bytes) -> Decrypted:
-    """Decrypts with the newest version that can. Raises QkmsError, or ValueError if none can."""
-    key = await client.get_key(key.key_id)
-    usable, unusable = split_versions(key, await client.list_versions(key))
-    for version in reversed(usable):
-        with suppress(CiphertextRejected):
-            return await client.decrypt(key, ciphertext, version=version.version)
-    doubt = f"It may belong to {name_unusable(key, unusable)}. Otherwise it" if unusable else "It"
-    raise ValueError(f"No usable version decrypts this ciphertext. {doubt} is of another key, or was altered.")
 
 
 async def _open_public_key(monitor: Monitor, key: Key, version: int) -> None:
