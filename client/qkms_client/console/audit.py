@@ -114,7 +114,9 @@ class _AuditPage:
         }
 
         async def list_gaps(read: list[str], since: datetime | None) -> list[str]:
-            return await client._list_audit_gaps(chain, read, since or start, end, of_all=not query.node)
+            return await client._list_audit_gaps(
+                chain, read, since or start, end, of_all=not query.node, credential=query.credential
+            )
 
         self._search = AuditSearch(
             logs,

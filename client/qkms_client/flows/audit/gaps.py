@@ -21,6 +21,9 @@ from qkms_client.transport.failures.outdated import is_cut_off
 from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditChain, AuditKey
 
+_MAY_HAVE_CREATED = ("OK", "OUTCOME_UNKNOWN", "CANCELLED")
+_NAMED_TOKENS = 5
+
 
 def list_gaps(
     shared: SharedState,
@@ -32,12 +35,14 @@ def list_gaps(
     timeout: float | None,
     *,
     bisects: bool,
+    credential: str = "",
 ) -> Flow[list[str]]:
     """Returns a sentence for each gap between `start` and `end`.
 
     `nodes` has the name of each node that was read, by its id. `census` is None if the caller chose one node.
     With `bisects`, the period is found by bisection. That suits a search that has read only a part of the logs,
-    because a node without summaries of its files would otherwise read them all.
+    because a node without summaries of its files would otherwise read them all. A search for a `credential`
+    also misses the calls of the tokens that were created with it.
     """
     gaps: list[str] = []
     try:
@@ -72,6 +77,8 @@ def list_gaps(
             elif (yield from lacks_anchored_calls(shared, name, own, timeout, STALE_OK)):
                 gaps.append(f"{node} lacks calls that it has anchored, as after a rebuild or a rolled-back disk")
         gaps += yield from _list_former_members(shared, nodes, keys, census, start, timeout)
+        for name in nodes.values() if credential else ():
+            gaps += yield from _list_created_tokens(shared, name, credential, start, end, timeout)
     except QkmsError as error:
         gaps.append(f"it is unknown whether the logs cover the whole period: {error}")
     return gaps
@@ -98,6 +105,29 @@ def _list_unrecorded_calls(
         if record.time and not record.damage and (lost := count_unrecorded(record)):
             gaps.append(f"could not record {count_of(lost, 'call')} before {_format(record.time)}")
     return gaps
+
+
+def _list_created_tokens(
+    shared: SharedState,
+    name: str,
+    credential: str,
+    start: datetime | None,
+    end: datetime | None,
+    timeout: float | None,
+) -> Flow[list[str]]:
+    """Ignores the search's other filters, which may hide the creation of a token, but not its use."""
+    wanted = audit_filter("", "PolicyService/CreateToken", "", "", "", start, end, credential=credential)
+    heads = yield from audit_heads(shared, name, timeout)
+    scan = BackwardScan(shared, AuditChain.CALLS, wanted, name, 1_000, timeout, heads.calls.length)
+    yield from scan.narrow()
+    created = (each for each in (yield from scan.read_all()) if each.code in _MAY_HAVE_CREATED and not each.damage)
+    tokens = list(dict.fromkeys(each.resource for each in created if each.resource.startswith("tokens/")))
+    if not tokens:
+        return []
+    listed = ", ".join(tokens[:_NAMED_TOKENS])
+    if len(tokens) > _NAMED_TOKENS:
+        listed += f" and {len(tokens) - _NAMED_TOKENS} more (method CreateToken)"
+    return [f"this credential has created {listed}; a token's calls need a search with it as the credential"]
 
 
 def _list_former_members(

@@ -1,5 +1,6 @@
 """By whatever way a call arrives, its audit record names the key version and the credential."""
 
+import re
 from datetime import timedelta
 
 import grpc.aio
@@ -146,6 +147,20 @@ async def test_refusals_of_a_revoked_token_name_it_and_its_principal(node):
     assert invented.principal == ""
     assert (password.principal, password.credential) == ("", "")
     assert await search(node, credential=name.removeprefix("tokens/")) == (revoked,)
+
+
+async def test_a_search_for_a_credential_names_the_tokens_that_it_has_created(node):
+    await node.admin.create_key("pay")
+    node.token = (await node.vault("auth/cert/login")).json()["auth"]["client_token"]
+    node.token = (await node.vault("auth/token/create", by_token=True)).json()["auth"]["client_token"]
+    assert (await node.vault("transit/encrypt/pay", plaintext="AAAA", by_token=True)).status_code == 200
+    credential = read_serial(node)
+    for _ in ("the login", "its child"):
+        found = await node.admin.search_audit(AuditChain.CALLS, credential=credential, resource="pay")
+        assert not found.records
+        [gap] = found.gaps
+        [credential] = re.findall(r"tokens/\w+", gap)
+    assert len(await search(node, credential=credential, resource="pay")) == 1
 
 
 async def test_usage_needs_its_permission_and_stays_within_a_tenant(node):
