@@ -70,6 +70,7 @@ def test_only_material_from_the_cluster_is_known_to_be_quantum_safe(kms, name):
 def test_filters_select_by_tenant_label_and_age_of_the_primary_version(kms, qkms, name):
     kms.create_key(f"{name}.owned", labels={"owner": "x"})
     kms.create_key(f"{name}:empty", labels={"owner": ""})
+    kms.create_key(f"{name}:space", labels={"owner": " "})
     kms.create_key(f"{name}x")
     for key_id in (f"{name}.old", f"{name}.rotated"):
         kms.import_vault_backup(key_id, make_backup(1))
@@ -79,8 +80,8 @@ def test_filters_select_by_tenant_label_and_age_of_the_primary_version(kms, qkms
         listed = json.loads(qkms("keys", "list", "--tenant", name, "--json", *options).stdout)
         return [each["name"].removeprefix(f"keys/{name}") for each in listed]
 
-    assert select() == [".old", ".owned", ".rotated", ":empty"]
-    assert select("--without-label", "owner") == [".old", ".rotated", ":empty"]
+    assert select() == [".old", ".owned", ".rotated", ":empty", ":space"]
+    assert select("--without-label", "owner") == [".old", ".rotated", ":empty", ":space"]
     assert select("--older-than", "365d") == [".old"]
     assert select("--breaks-rules") == []
     qkms("keys", "list", "--without-label", "owner=x", code=2)

@@ -29,7 +29,7 @@ class Selection:
         """Whether the key meets the conditions. Raises UpgradeRequired if its node does not tell its age."""
         if self.tenant and tenant_of(key.key_id) != self.tenant:
             return False
-        if self.without_labels and all(map(key.labels.get, self.without_labels)):
+        if self.without_labels and all(key.labels.get(name, "").strip() for name in self.without_labels):
             return False
         if self.breaks_rules and not key.broken_rules:
             return False
