@@ -53,6 +53,8 @@ class AsyncStream:
         try:
             message = reading.result()
         except grpc.aio.AioRpcError as error:
+            # The traceback forms a cycle with the call, and a closed channel keeps dialling while a call exists.
+            error.__traceback__ = None
             return Event(time.monotonic(), error=error_of_call(error))
         except asyncio.CancelledError:
             return Event(time.monotonic(), error=Unavailable("the connection was closed"))
