@@ -141,10 +141,10 @@ class Dialler(BaseClient, ABC):
         node that was seen at such an address. So a witness that the client has learned cannot take its place.
         """
         port = node.main
-        was_away, seen = port.was_away, len(port.certificates)
+        was_away, seen = port.was_away, {*port.certificates, *node.earlier_certificates}
         resumes = was_away and bool(port.certificates) and not port.has_several
         yield from self._check(node, port, node.address, timeout, resumes=resumes)
-        node.has_new_certificate |= len(port.certificates) > seen and (was_away or seen > 0)
+        node.has_new_certificate |= port.certificates[-1] not in seen and (was_away or bool(seen))
         if was_away and self._shared.router.is_lost:
             node.returned_at = time.monotonic()
         alike = [other for other in self._shared.nodes if other.is_listed] if node.is_listed else [node]

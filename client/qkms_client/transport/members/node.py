@@ -137,6 +137,8 @@ class Node:
 
     main: Port = field(default_factory=Port)
     crypto: Port = field(default_factory=Port)
+    earlier_certificates: list[str] = field(default_factory=list)
+    """Those of the main port before the client's credentials changed. They are not trusted, but are not new."""
     offers: int = 0
     """The number of responses that have offered the crypto port."""
     ask_at: float = NEVER
@@ -155,7 +157,8 @@ class Node:
 
     def forget_ports(self) -> None:
         """Makes the client check and connect anew. `connections` closes the channels of the earlier ports."""
-        self.main = Port(proved=self.main.proved)
+        self.earlier_certificates = self.main.certificates or self.earlier_certificates
+        self.main = Port(proved=self.main.proved, was_away=self.main.was_away)
         self.crypto = Port()
 
 

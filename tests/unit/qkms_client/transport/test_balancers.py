@@ -132,13 +132,16 @@ async def test_another_node_at_the_address_is_checked_before_it_gets_a_call(clus
     await sdk.close()
 
 
-async def test_a_second_cluster_with_the_same_ca_gets_no_call(cluster, kind):
+@pytest.mark.parametrize("has_logged_in", [False, True])
+async def test_a_second_cluster_with_the_same_ca_gets_no_call(cluster, kind, has_logged_in):
     revisions = [0]
 
     def list_endpoints(*_):
         return cluster_pb2.ListEndpointsResponse(header=header(revisions[-1]))
 
     sdk = await restart_as(cluster, kind, Identity("node", "node-9"))
+    if has_logged_in:  # new credentials replace all connections
+        sdk.client._forget_ports()
     cluster.on_all("ClusterService/ListEndpoints", cluster_pb2.ListEndpointsRequest, list_endpoints)
     before = cluster.total(GET)
     with pytest.raises(errors.RevisionNotReached, match="another cluster has its address"):
