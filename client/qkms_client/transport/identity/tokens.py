@@ -66,10 +66,12 @@ def read_claims(token: str) -> dict[str, object]:
 def _read_file(path: Path) -> str:
     try:
         with path.open("rb") as file:
-            return file.read(2 * MAX_TOKEN_BYTES).decode("utf-8-sig", "replace")
+            return file.read(2 * MAX_TOKEN_BYTES).decode("utf-8-sig")
+    except UnicodeDecodeError:
+        problem = f"the token file {redact(str(path))} is not UTF-8 text; save it as UTF-8"
     except OSError as error:
         problem = f"the token file {redact(str(path))} cannot be read: {error.strerror}"
-        raise ProfileInvalid(problem, metadata=_MAY_PASS) from None
+    raise ProfileInvalid(problem, metadata=_MAY_PASS)
 
 
 def _fetch_from_github(audience: str) -> object:
