@@ -190,12 +190,12 @@ async def test_watches_that_nobody_reads_stay_within_the_memory_of_their_princip
         request = key_pb2.WatchKeysRequest(resume_token=watching.token(revisions[0] - 1))
         unread = [key_pb2_grpc.KeyServiceStub(slow).WatchKeys(request) for _ in range(200)]
 
-        async def have_responses():
-            return len(sizes) >= len(unread)
+        def measure_large():
+            return 2 * sum(size for size in sizes if size > 4_096)
 
-        await eventually(have_responses)
-        large = 2 * sum(size for size in sizes if size > 4_096)
-        assert 0 < memory.used <= large <= share * 0.6
+        # A request that is still arriving also has some memory.
+        await eventually(lambda: len(sizes) >= len(unread) and memory.used <= measure_large())
+        assert 0 < memory.used <= measure_large() <= share * 0.6
         assert await change(channel, "quiet", 1), "the principal's calls still fit"
         found = []
         while len(found) < len(revisions):
