@@ -114,7 +114,7 @@ async def test_a_job_that_ends_at_once_completes_its_renewal(node: LocalNode, tm
 async def test_processes_that_share_the_files_leave_a_matching_pair(node: LocalNode) -> None:
     profile = node.profile()
     done = await asyncio.gather(*(asyncio.to_thread(renew, profile) for _ in range(4)))
-    assert any(done)
+    assert all(done)
     async with AsyncClient(profile) as client:
         await client.status()
 
