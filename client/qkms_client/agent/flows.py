@@ -35,6 +35,12 @@ def is_covered(flow: Flow, covers: Iterable[Flow]) -> bool:
     return not rest
 
 
+def intersect_flows(one: Flow, other: Flow) -> Flow | None:
+    """Returns the packets that belong to both flows, if there are any."""
+    common = Flow._make(map(_intersect, one, other))
+    return common if all(common) else None
+
+
 def parse_flows(local: str, remote: str, *, widen: bool = False) -> list[Flow]:
     """Returns the outgoing flow, if any, for two selectors of strongSwan, such as `10.1.0.0/16[tcp/http]`.
 
@@ -93,8 +99,8 @@ def _intersect(one: range, other: range) -> range:
 
 def _subtract(flow: Flow, cover: Flow) -> Iterator[Flow]:
     """Cuts off, field by field, what lies below and above the cover."""
-    common = list(map(_intersect, flow, cover))
-    if not all(common):
+    common = intersect_flows(flow, cover)
+    if common is None:
         yield flow
         return
     for position, (whole, inside) in enumerate(zip(flow, common, strict=True)):
