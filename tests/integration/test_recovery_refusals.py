@@ -64,3 +64,33 @@ def test_no_recovery_loses_what_the_backup_folder_has(tmp_path):
         assert "--ignore-newer-backups" not in shell.run(f"qkms backup restore backups {shares}", status=REFUSED)
         shell.run(f"qkms backup restore backups {shares} --accept-differences")
         assert shell.run("qkms decrypt newer < newer.bin") == "secret"
+
+
+def test_no_restore_loses_what_the_folder_of_another_node_has(tmp_path):
+    def start(cluster):
+        for node in NODES:
+            config = tmp_path / cluster / node / "node.toml"
+            config.write_text(config.read_text().replace('/backups"', f'/backups/{node}"'))
+            (tmp_path / "backups" / node).mkdir(exist_ok=True)
+            shell.run(SERVE, f"{cluster}/{node}")
+        shell.run(f"export QKMS_PROFILE={cluster}/operator/profile.toml")
+
+    with closing(Shell(tmp_path, BIN)) as shell:
+        nodes = " ".join(f"--node {node}=10.0.0.{node[-1]}" for node in NODES) + " --backup-dir backups"
+        shell.run(f"mkdir backups shares\nqkms-node init --cluster example {nodes}")
+        start("example")
+        shell.run("qkms keys create first --timeout 2m\nqkms recovery init --out-dir shares")
+        shares = " ".join(f"--share-file {path}" for path in sorted((tmp_path / "shares").glob("*.txt"))[:3])
+        shell.wait_until("qkms backup check backups/node-1", "reaches: .* 1 key")
+        shell.stop("example/node-1")
+        shell.run("qkms keys create newer --timeout 2m")
+        for node in NODES[1:]:
+            shell.wait_until(f"qkms backup check backups/{node}", "reaches: .* 2 keys")
+        lose_all(shell)
+
+        shell.run(f"qkms-node init --ca example/ca --for-restore --dir new {nodes}")
+        start("new")
+        refusal = shell.run(f"qkms backup restore backups/node-1 --node node-1 {shares}", status=REFUSED)
+        newest = re.search(r"the backup folder of (\S+) has later changes", refusal)[1]
+        shell.run(f"qkms backup restore backups/{newest} --node node-1 {shares}")
+        shell.run("qkms keys get newer")

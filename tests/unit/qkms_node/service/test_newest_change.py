@@ -1,7 +1,9 @@
 """A backup folder that cannot be read is unknown, and never counts as empty."""
 
 import errno
+import re
 import threading
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -11,12 +13,14 @@ from qkms.fs import lookup
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.config.backup import BackupSection
+from qkms_node.ledger.members.records import SettingsRecord
 from qkms_node.ledger.state import Refusal
 from qkms_node.service import newest_change
 from qkms_node.service.cluster.bootstrap_mark import explain_no_bootstrap
 from qkms_node.service.cluster.failover import explain_newer_backups
 from qkms_node.service.folder_identity import FolderIdentity
 from qkms_node.service.restore.safeguards import require_no_loss
+from qkms_node.service.restore.successors import Deployment
 
 
 @pytest.fixture
@@ -25,8 +29,11 @@ def config(tmp_path):
     return replace(made, backup=BackupSection(dir=tmp_path / "backups"))
 
 
-def restore(config, **options):
-    require_no_loss(config, pb.RestoreReport(cluster_id=config.cluster.id), pb.RestoreOptions(**options))
+def restore(config, folders=None, **options):
+    settings = {node: SettingsRecord("", (), "", folder_revision=last) for node, last in (folders or {}).items()}
+    new = Deployment({}, settings, SimpleNamespace(witnesses={"witness"}))
+    report = pb.RestoreReport(cluster_id=config.cluster.id, revision=7)
+    require_no_loss(config, new, report, pb.RestoreOptions(**options))
 
 
 def require_refusals(config, cause):
@@ -38,6 +45,7 @@ def require_refusals(config, cause):
     assert cause in refusal.value.message
     assert "it is unknown" in refusal.value.message
     restore(config, ignore_newer_backups=True)
+    assert newest_change.read_last_revision(config, config.backup.dir) == newest_change.UNKNOWN_REVISION
 
 
 @pytest.mark.parametrize("content", ["no folder", "nothing", "damaged files"])
@@ -50,6 +58,18 @@ def test_a_folder_without_changes_stops_no_recovery(config, content):
     assert explain_no_bootstrap(config) == ""
     assert explain_newer_backups(config, None) == ""
     restore(config)
+
+
+def test_the_folders_of_the_other_nodes_count_too(config):
+    restore(config, {"node-1": -1, "node-2": 7, "node-3": 0, "witness": 9})
+    for folders, cause in (
+        ({"node-2": 8, "node-3": 9}, "node-3 has later"),
+        ({"node-2": -1}, "unknown .* node-2"),
+    ):
+        with pytest.raises(Refusal) as refusal:
+            restore(config, folders)
+        assert re.search(cause, refusal.value.message)
+        restore(config, folders, ignore_newer_backups=True)
 
 
 def test_a_known_revision_needs_no_replay_of_the_journal(config, monkeypatch):
