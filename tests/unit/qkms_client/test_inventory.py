@@ -85,6 +85,9 @@ def test_filters_select_by_tenant_label_and_age_of_the_primary_version(kms, qkms
     assert select("--older-than", "365d") == [".old"]
     assert select("--breaks-rules") == []
     qkms("keys", "list", "--without-label", "owner=x", code=2)
+    assert "TENANT_NOT_FOUND" in qkms("keys", "list", "--tenant", f"{name}y", "--breaks-rules", code=3).stderr
+    kms.create_tenant(f"{name}y")
+    assert qkms("keys", "list", "--tenant", f"{name}y", "--json").stdout.strip() == "[]"
 
 
 def test_an_unknown_age_does_not_count_as_young(kms, name):
