@@ -66,6 +66,16 @@ class Key(key_model.Key):
     def choose_grace(self, number):
         return DEFAULT_GRACE_MS * (32 if self.is_in_use() and number != self.primary else 1)
 
+    def is_searched(self, number):
+        """Whether `mac_all_versions` tries this version, so that it cannot be destroyed."""
+        version = self.numbered(number)
+        is_index = self.algorithm == HMAC and self.allows_older and self.is_in_use() and not self.protected
+        is_kept = version is not None and version.activated and version.state not in ENDED
+        return is_index and is_kept and self.primary != number >= max(self.least, self.least_protecting)
+
+    def destroy(self, number, *arguments, **options):
+        return "ILLEGAL_TRANSITION" if self.is_searched(number) else super().destroy(number, *arguments, **options)
+
     def path(self, operation, *rest):
         """The path of an operation in Vault's API."""
         mount, _, name = self.name.rpartition(":")

@@ -245,7 +245,7 @@ async def delete_natively(walk):
     for number, version in enumerate(key.versions, 1) if walk.chance(0.5) and not key.protected else ():
         if version.state in ("ACTIVE", "PRE_ACTIVATION"):
             await walk.expect(walk.admin.compromise_version(key.name, number), key.compromise(number))
-        if version.state in ("DEACTIVATED", "SUSPENDED", "COMPROMISED"):
+        if version.state in ("DEACTIVATED", "SUSPENDED", "COMPROMISED") and not key.is_searched(number):
             await walk.admin.destroy_version(key.name, number, grace=timedelta())
             key.destroy(number, 0, walk.now_ms)
             walk.add_bound(walk.now_ms, partial(compare, walk, key), ERASING_MS)

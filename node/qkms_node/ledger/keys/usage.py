@@ -8,8 +8,10 @@ already protected.
 from collections.abc import Iterator
 from enum import Enum
 
+from qkms_node.keys.algorithms import MACS
 from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.keys.conditions import require_enabled, require_primary
+from qkms_node.ledger.keys.grace import is_in_use
 from qkms_node.ledger.keys.lead_time import is_published
 from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
@@ -101,6 +103,21 @@ def iterate_searched(state: State, key: KeyRecord) -> Iterator[int]:
         is_gone = version.state in (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
         if number != key.primary and version.activate_ms and not is_gone:
             yield number
+
+
+def require_unsearched(state: State, key_id: str, number: int) -> None:
+    """Refuses with ILLEGAL_TRANSITION to destroy a version without which a search would silently miss rows."""
+    if not is_in_use(state, key_id) or state.keys[key_id].deletion_protection:  # that has a refusal of its own
+        return
+    key = state.keys[key_id]
+    if key.allow_older_versions and key.algorithm in MACS and number in iterate_searched(state, key):
+        raise Refusal(
+            "ILLEGAL_TRANSITION",
+            f"keys/{key_id}/versions/{number} still serves searches of an index, which would miss rows without it; "
+            f"index its data again with the primary version, and run `qkms keys update {key_id} "
+            f"--min-encrypt-version {number + 1}` first. To destroy the whole key, disable it first",
+            state=state.versions[key_id, number].state.name,
+        )
 
 
 def list_published(state: State, key_id: str) -> tuple[list[int], int]:
