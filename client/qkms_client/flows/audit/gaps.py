@@ -5,6 +5,7 @@ It reads little more than the search did. `coverage` has the stricter proof that
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from itertools import product
 
 from qkms.plurals import count_of
 from qkms.v1 import audit_pb2 as pb
@@ -22,7 +23,11 @@ from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditChain, AuditKey
 
 _MAY_HAVE_CREATED = ("OK", "OUTCOME_UNKNOWN", "CANCELLED")
-_NAMED_TOKENS = 5
+_MAX_NAMED = 5
+_DELEGATIONS = {
+    "CreateToken": ("tokens/", "a token's calls need a search with it as the credential"),
+    "CreateGrant": ("grants/", "the calls under a grant need a search with its grantee as the principal"),
+}
 
 
 def list_gaps(
@@ -42,7 +47,7 @@ def list_gaps(
     `nodes` has the name of each node that was read, by its id. `census` is None if the caller chose one node.
     With `bisects`, the period is found by bisection. That suits a search that has read only a part of the logs,
     because a node without summaries of its files would otherwise read them all. A search for a `credential`
-    also misses the calls of the tokens that were created with it.
+    also misses the calls of the tokens and grants that were created with it.
     """
     gaps: list[str] = []
     try:
@@ -77,8 +82,8 @@ def list_gaps(
             elif (yield from lacks_anchored_calls(shared, name, own, timeout, STALE_OK)):
                 gaps.append(f"{node} lacks calls that it has anchored, as after a rebuild or a rolled-back disk")
         gaps += yield from _list_former_members(shared, nodes, keys, census, start, timeout)
-        for name in nodes.values() if credential else ():
-            gaps += yield from _list_created_tokens(shared, name, credential, start, end, timeout)
+        for name, method in product(nodes.values(), _DELEGATIONS) if credential else ():
+            gaps += yield from _list_delegations(shared, name, method, credential, start, end, timeout)
     except QkmsError as error:
         gaps.append(f"it is unknown whether the logs cover the whole period: {error}")
     return gaps
@@ -107,27 +112,29 @@ def _list_unrecorded_calls(
     return gaps
 
 
-def _list_created_tokens(
+def _list_delegations(
     shared: SharedState,
     name: str,
+    method: str,
     credential: str,
     start: datetime | None,
     end: datetime | None,
     timeout: float | None,
 ) -> Flow[list[str]]:
-    """Ignores the search's other filters, which may hide the creation of a token, but not its use."""
-    wanted = audit_filter("", "PolicyService/CreateToken", "", "", "", start, end, credential=credential)
+    """Ignores the search's other filters, which may hide the creation of a token or grant, but not its use."""
+    collection, advice = _DELEGATIONS[method]
+    wanted = audit_filter("", f"PolicyService/{method}", "", "", "", start, end, credential=credential)
     heads = yield from audit_heads(shared, name, timeout)
     scan = BackwardScan(shared, AuditChain.CALLS, wanted, name, 1_000, timeout, heads.calls.length)
     yield from scan.narrow()
     created = (each for each in (yield from scan.read_all()) if each.code in _MAY_HAVE_CREATED and not each.damage)
-    tokens = list(dict.fromkeys(each.resource for each in created if each.resource.startswith("tokens/")))
-    if not tokens:
+    names = list(dict.fromkeys(each.resource for each in created if each.resource.startswith(collection)))
+    if not names:
         return []
-    listed = ", ".join(tokens[:_NAMED_TOKENS])
-    if len(tokens) > _NAMED_TOKENS:
-        listed += f" and {len(tokens) - _NAMED_TOKENS} more (method CreateToken)"
-    return [f"this credential has created {listed}; a token's calls need a search with it as the credential"]
+    listed = ", ".join(names[:_MAX_NAMED])
+    if len(names) > _MAX_NAMED:
+        listed += f" and {len(names) - _MAX_NAMED} more (method {method})"
+    return [f"this credential has created {listed}; {advice}"]
 
 
 def _list_former_members(

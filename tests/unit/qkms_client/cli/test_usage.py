@@ -153,8 +153,23 @@ def test_an_unknown_last_use_never_looks_unused(admin, days, since_days, text):
     assert describe_last_use(admin.get_key("pay"), uses) == text
 
 
-def test_a_file_that_is_no_certificate_is_refused(qkms, tmp_path):
+def test_a_file_that_is_no_certificate_is_refused(qkms, server, tmp_path):
     path = tmp_path / "stolen.pem"
     assert "cannot read" in qkms("audit", "query", "calls", "--credential", str(path), code=2).stderr
     path.write_text("text")
     assert "has no certificate" in qkms("audit", "query", "calls", "--credential", str(path), code=2).stderr
+    authority = str(server.profile("shop").ca)
+    assert "only those of CAs" in qkms("audit", "query", "calls", "--credential", authority, code=2).stderr
+
+
+def test_a_search_for_a_credential_names_what_it_misses(qkms, server, used):
+    profile = server.profile("thief")
+    with Client(profile) as thief:
+        token = thief.create_token("spiffe://qkms.dev/service/thief", ttl=timedelta(hours=1))
+        grant = thief.create_grant(
+            "spiffe://qkms.dev/service/shop", actions=["crypto.decrypt"], keys=["pay"], ttl=timedelta(hours=1)
+        )
+    warnings = qkms("audit", "query", "calls", "--credential", str(profile.certificate)).stderr
+    assert f"created {token.name}; " in warnings
+    assert f"created {grant.name}; " in warnings
+    assert "no call has the credential" in qkms("audit", "query", "calls", "--credential", "AB" * 19).stderr
