@@ -4,6 +4,7 @@ import asyncio
 from contextlib import closing, nullcontext, suppress
 
 import pytest
+from msgspec.structs import replace
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.episodes.witnesses import trust_witness
@@ -56,9 +57,9 @@ async def test_a_cut_off_leader_names_its_last_version_and_rotates_the_key(sim):
     assert (sim.truth.contested, sim.truth.latest.keys["letters"].primary) == ({("payments", 2)}, 1)
 
 
-@pytest.mark.parametrize("plan", [{}, {"policy": "pqc_only"}])
+@pytest.mark.parametrize(("plan", "was_restored"), [({}, False), ({"policy": "pqc_only"}, False), ({}, True)])
 @simulated(sites=Sites.parse("w:1! a:2 b:3", links="a-b"))
-async def test_a_witness_and_the_shares_bring_everything_back(sim, plan, monkeypatch):
+async def test_a_witness_and_the_shares_bring_everything_back(sim, plan, was_restored, monkeypatch):
     monkeypatch.setattr(losses, "keep_owner", nullcontext)  # simulated files have no owner
     shares = await sim.operator.init_recovery(3, 2)
     await sim.operator.create_key("payments")
@@ -70,6 +71,7 @@ async def test_a_witness_and_the_shares_bring_everything_back(sim, plan, monkeyp
             for host in (first, second):
                 host.lose_power()
                 host.replace_disk()
+            first.config = replace(first.config, cluster=replace(first.config.cluster, await_restore=was_restored))
         assert not await sim.wait_until(lambda: sim.leader, 5)
         with first.keep_down():
             first.kill()

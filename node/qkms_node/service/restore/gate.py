@@ -36,6 +36,8 @@ SERVED_BEFORE_RESTORE = frozenset(
         # The restore needs these. Approvers keep their certificates, because an approval needs a request.
         *FOR_NEW_OPERATORS,
         "ClusterService/Approve",
+        # The folders of a restored cluster keep the setting, also when only a witness has survived it since.
+        "ClusterService/TrustWitness",
         # This takes a secret from the node's own disk.
         "CertificateService/RecoverAdministrator",
     }
