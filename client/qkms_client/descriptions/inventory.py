@@ -51,6 +51,9 @@ COLUMNS: dict[str, Callable[[Key], object]] = {
     "rotation period": lambda key: describe_period(key.rotation_period),
     "quantum-safe": name_quantum_safety,
     "broken rules": lambda key: "; ".join(key.broken_rules),
+    "primary grade": lambda key: key.primary_grade or None,
+    "min decrypt": lambda key: key.min_decrypt_version or None,
+    "min encrypt": lambda key: key.min_encrypt_version or None,
 }
 """How each column is read from a key. Scripts rely on the order, so a new column goes at the end."""
 

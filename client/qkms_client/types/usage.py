@@ -62,11 +62,16 @@ class Coverage:
 
 @frozen
 class KeyUsage:
-    """The result of `key_usage`. Its `uses` are ordered by key, version, principal and method."""
+    """The result of `key_usage`. Its `uses` are ordered by key, version, principal and method.
+
+    Attributes:
+        may_omit_keys: The caller has the permission `keys.usage` only on some of the keys that it has asked for.
+    """
 
     uses: tuple[VersionUsage, ...]
     coverage: Coverage
     is_truncated: bool
+    may_omit_keys: bool
 
 
 @frozen

@@ -70,7 +70,7 @@ class Key(key_model.Key):
         """Whether `mac_all_versions` tries this version, so that it cannot be destroyed."""
         version = self.numbered(number)
         is_index = self.algorithm == HMAC and self.allows_older and self.is_in_use() and not self.protected
-        is_kept = version is not None and version.activated and version.state not in ENDED
+        is_kept = version is not None and version.activated and not version.state.startswith("DESTROY")
         return is_index and is_kept and self.primary != number >= max(self.least, self.least_protecting)
 
     def destroy(self, number, *arguments, **options):

@@ -83,7 +83,7 @@ def list_gaps(
                 gaps.append(f"{node} lacks calls that it has anchored, as after a rebuild or a rolled-back disk")
         gaps += yield from _list_former_members(shared, nodes, keys, census, start, timeout)
         for name, method in product(nodes.values(), _DELEGATIONS) if credential else ():
-            gaps += yield from _list_delegations(shared, name, method, credential, start, end, timeout)
+            gaps += yield from _list_delegations(shared, name, method, credential, end, timeout)
     except QkmsError as error:
         gaps.append(f"it is unknown whether the logs cover the whole period: {error}")
     return gaps
@@ -117,13 +117,12 @@ def _list_delegations(
     name: str,
     method: str,
     credential: str,
-    start: datetime | None,
     end: datetime | None,
     timeout: float | None,
 ) -> Flow[list[str]]:
-    """Ignores the search's other filters, which may hide the creation of a token or grant, but not its use."""
+    """Ignores the search's start and filters, which may hide the creation of a token or grant, but not its use."""
     collection, advice = _DELEGATIONS[method]
-    wanted = audit_filter("", f"PolicyService/{method}", "", "", "", start, end, credential=credential)
+    wanted = audit_filter("", f"PolicyService/{method}", "", "", "", None, end, credential=credential)
     heads = yield from audit_heads(shared, name, timeout)
     scan = BackwardScan(shared, AuditChain.CALLS, wanted, name, 1_000, timeout, heads.calls.length)
     yield from scan.narrow()

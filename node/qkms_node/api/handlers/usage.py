@@ -56,6 +56,7 @@ class UsageHandlers(Handlers):
                 for row in rows
             ],
             next_page_token=last and paging.token(request, last),
+            may_omit_keys=not (key_id or self._usage.may_see_all(caller.principal, request.prefix)),
             coverage=_encode_coverage(coverage),
         )
 

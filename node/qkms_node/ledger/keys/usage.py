@@ -113,8 +113,8 @@ def require_unsearched(state: State, key_id: str, number: int) -> None:
     if key.allow_older_versions and key.algorithm in MACS and number in iterate_searched(state, key):
         raise Refusal(
             "ILLEGAL_TRANSITION",
-            f"keys/{key_id}/versions/{number} still serves searches of an index, which would miss rows without it; "
-            f"index its data again with the primary version, and run `qkms keys update {key_id} "
+            f"keys/{key_id}/versions/{number} still serves searches of an index, which would miss rows without "
+            f"it; index its data again with the primary version, and run `qkms keys update {key_id} "
             f"--min-encrypt-version {number + 1}` first. To destroy the whole key, disable it first",
             state=state.versions[key_id, number].state.name,
         )

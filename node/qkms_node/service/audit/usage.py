@@ -72,6 +72,10 @@ class Usage:
                     state.key(wanted.key_id)
         return found[:limit], coverage
 
+    def may_see_all(self, principal: str, prefix: str) -> bool:
+        """Whether a rule gives the principal all keys with this prefix. It ignores denies of only some of them."""
+        return self._guard.allows(principal, ACTION, f"{prefix}*", creator="")
+
     async def find_last_uses(self, principal: str, key_ids: Sequence[str]) -> tuple[dict[str, int], Coverage]:
         """Returns the time of the last call, or 0, for each of these keys whose usage the principal may see."""
         self._guard.require(principal, ACTION)

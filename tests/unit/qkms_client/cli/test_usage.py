@@ -14,6 +14,7 @@ from qkms_client.cli import audit_printing
 from qkms_client.cli.commands.keys.usage import LastUseColumn
 from qkms_client.descriptions.usage import describe_last_use
 from qkms_client.flows.audit import usage as flows
+from qkms_client.testing import MemoryServer
 from qkms_client.types.usage import Coverage, LastUses
 from qkms_node.api.handlers import usage as handlers
 from qkms_node.errors import InvalidField
@@ -63,6 +64,10 @@ def test_a_mistake_does_not_look_unused(qkms, used):
     assert "there is no key keys/pya" in qkms("keys", "usage", "pya", code=3).stderr
     assert "there is no key version" in qkms("keys", "usage", "pay", "3", code=3).stderr
     assert "must match a whole name" in qkms("keys", "usage", "--principal", "shop").stderr
+    assert "check the principal" in qkms("keys", "usage", "--principal", "spiffe://qkms.dev/service/shpo").stderr
+    for command in ("usage", "list"):
+        for prefix in ("pay*", "keys/pay"):
+            assert "plain beginning" in qkms("keys", command, "--prefix", prefix, code=2).stderr
     assert "stopped at --limit 2" in qkms("keys", "usage", "--limit", "2").stderr
 
 
@@ -86,6 +91,31 @@ def test_retire_and_destroy_name_recent_callers(qkms, used, command):
     assert "/shop CryptoService/Decrypt, last at 20" in qkms("keys", command, "pay", "1").stderr
     qkms("keys", "rotate", "idle")
     assert "no call has used version 1 since 20" in qkms("keys", command, "idle", "1").stderr
+
+
+def test_a_higher_minimum_names_whom_it_cuts_off(qkms, used):
+    assert "/shop CryptoService/Decrypt" in qkms("keys", "update", "pay", "--min-decrypt-version", "2").stderr
+    assert not qkms("keys", "update", "pay", "--min-decrypt-version", "2").stderr
+    qkms("keys", "disable", "pay", "1")
+    assert "--min-decrypt-version 1" in qkms("keys", "enable", "pay", "1").stderr
+    for _ in range(2):
+        qkms("keys", "rotate", "idle")
+    warning = qkms("keys", "update", "idle", "--min-decrypt-version", "3").stderr
+    assert "no call has used a version from 1 to 2" in warning
+
+
+def test_a_changed_key_is_shown_like_any_other(qkms, used):
+    for change in (("update", "pay", "--allow-leases", "--yes"), ("disable", "pay"), ("enable", "pay")):
+        assert qkms("keys", *change).stdout == qkms("keys", "get", "pay").stdout
+
+
+def test_a_permission_for_some_keys_does_not_pass_for_all():
+    with (
+        MemoryServer([Rule(actions=["keys.usage"], keys=["pay.*"])]) as server,
+        server.client("auditor") as auditor,
+    ):
+        omits = [auditor.key_usage(prefix=prefix).may_omit_keys for prefix in ("", "shop.", "pay.", "pay.a")]
+    assert omits == [True, True, False, False]
 
 
 def test_the_busiest_principal(qkms, used):
@@ -169,7 +199,8 @@ def test_a_search_for_a_credential_names_what_it_misses(qkms, server, used):
         grant = thief.create_grant(
             "spiffe://qkms.dev/service/shop", actions=["crypto.decrypt"], keys=["pay"], ttl=timedelta(hours=1)
         )
-    warnings = qkms("audit", "query", "calls", "--credential", str(profile.certificate)).stderr
-    assert f"created {token.name}; " in warnings
+    later = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+    warnings = qkms("audit", "query", "calls", "--credential", str(profile.certificate), "--start", later).stderr
+    assert f"created {token.record.name}; " in warnings
     assert f"created {grant.name}; " in warnings
     assert "no call has the credential" in qkms("audit", "query", "calls", "--credential", "AB" * 19).stderr

@@ -61,7 +61,7 @@ def usage(since, *calls, is_truncated=False):
     times = [(number, BEGIN + timedelta(days=day)) for number, day in calls]
     uses = tuple(VersionUsage("a", number, "p", "Decrypt", time, time, 1, 0) for number, time in times)
     start = None if since is None else BEGIN + timedelta(days=since)
-    return KeyUsage(uses, Coverage(start, (), (), {}), is_truncated)
+    return KeyUsage(uses, Coverage(start, (), (), {}), is_truncated, False)
 
 
 @pytest.mark.parametrize(

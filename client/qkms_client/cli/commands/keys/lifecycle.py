@@ -1,5 +1,6 @@
 """`qkms keys update`, `delete`, `stage`, `validate`, `activate`, `abort`, `compromise`: the lifecycle of keys."""
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -10,11 +11,13 @@ from qkms.fs import lookup
 from qkms.fs.bounded import read_file
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.settings import arguments, review_settings, update_options
-from qkms_client.cli.commands.keys.tables import show_key, show_versions
+from qkms_client.cli.commands.keys.tables import show_changed_key, show_key, show_versions
+from qkms_client.cli.commands.keys.usage import warn_about_callers
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.periods import confirm_period
 from qkms_client.cli.widening.review import report_replay
+from qkms_client.errors import QkmsError
 
 _version = click.argument("version", type=click.IntRange(1))
 _reason = click.option("--reason", default="", help="Reason to store with the version; up to 256 characters.")
@@ -57,11 +60,16 @@ def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID 
     confirm_period(given["rotation_period"], yes=yes)
     with settings.client() as client:
         review_settings(client.get_key, key, wanted, yes=yes)
+        if least := wanted.get("min_decrypt_version"):
+            with suppress(QkmsError):  # the update reports it
+                before = client.get_key(key)
+                if (first := before.min_decrypt_version or 1) < least <= before.primary_version:
+                    warn_about_callers(client, key, least - 1, first=first)
         try:
             changed = client.update_key(key, etag=etag, request_id=request_id, **wanted)
         except ValueError as error:
             raise click.UsageError(str(error)) from error
-    show_key(settings, changed)
+        show_changed_key(settings, client, changed)
     report_replay(changed.name, changed.replayed)
 
 

@@ -1,7 +1,10 @@
 """Formats keys, versions and events for output. Scripts rely on the tables that a pipe gets, so those stay."""
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
 from itertools import chain, islice
+from typing import TYPE_CHECKING
 
 import click
 
@@ -20,7 +23,11 @@ from qkms_client.cli.output import (
 from qkms_client.descriptions.inventory import COLUMNS, describe_period, format_csv, list_cells
 from qkms_client.descriptions.keys import describe_state, is_fixed, list_facts, name_deletion, name_quantum_safety
 from qkms_client.descriptions.versions import write_full_note, write_note
+from qkms_client.errors import QkmsError
 from qkms_client.types import Key, KeyEvent, KeyVersion
+
+if TYPE_CHECKING:
+    from qkms_client.sync.client import Client
 
 
 def show_key(settings: Settings, key: Key) -> None:
@@ -32,6 +39,14 @@ def show_key(settings: Settings, key: Key) -> None:
         print_fields([("key", key.key_id), *list_facts(key).items(), *labels])
     else:
         print_table(list(COLUMNS), [list_cells(key)])
+
+
+def show_changed_key(settings: Settings, client: "Client", key: Key) -> None:
+    """Prints the result of a change. That lacks what other records say about the key, so it reads those."""
+    with suppress(QkmsError):
+        if (now := client.get_key(key, timeout=client.profile.attempt_timeout_s)).etag == key.etag:
+            key = replace(now, replayed=key.replayed, header=key.header)
+    show_key(settings, key)
 
 
 def show_keys(
