@@ -150,6 +150,7 @@ def test_a_restore_to_an_earlier_time_locks_out_no_service_that_has_renewed_sinc
         output = shell.run(f"{restore} --audit-until {until}", typed="\n".join(made.texts[:2]))
         assert ("the lost node's intermediate CA is revoked" in output) is not loses_shares
         assert ("revoke the lost node's intermediate CA" in output) is loses_shares
+        assert ("intermediates/node-1.old*.pem" in output) is loses_shares
         with Client.from_profile(tmp_path / "shop/profile.toml") as shop:
             assert shop.decrypt(KEY, ciphertext, timeout=patient(30)).plaintext == b"old"
 
