@@ -45,6 +45,7 @@ class Advertised:
         self.revision = 5
         self.histories = {}
         self.cluster_ids = {}
+        self.sites = {}
         for name, node in cluster.nodes.items():
             node.on(LIST, cluster_pb2.ListEndpointsRequest, lambda *_, name=name: self.list_endpoints(name))
             node.on(GET, key_pb2.GetKeyRequest, lambda *_, n=name: key_pb2.GetKeyResponse(**self.describe(n)))
@@ -67,6 +68,9 @@ class Advertised:
             cluster_pb2.Endpoint(node_id=node, address=address, holds_root=True, joined=True)
             for node, address in self.addresses.items()
         ]
+        for each in found if self.sites else ():
+            each.site = self.sites[each.node_id]
+            each.site_declared = True
         cluster_id = self.cluster_ids.get(name, "test")
         return cluster_pb2.ListEndpointsResponse(
             header=self.make_header(name), endpoints=found, cluster_id=cluster_id
@@ -413,6 +417,27 @@ async def test_a_client_never_returns_to_an_earlier_history(cluster, advertised,
     assert cluster.total(CREATE) == 0
     with pytest.raises(errors.RevisionNotReached if pinned else errors.Unavailable):
         await find_server(sdk, consistency=linearizable(), timeout=patient(0.5))
+
+
+@pytest.mark.parametrize("leave_site", [False, True])
+async def test_a_client_returns_to_its_site_soon_after_that_has_joined_a_new_history(
+    cluster, advertised, open_sdk, monkeypatch, leave_site
+):
+    monkeypatch.setattr(following, "RETRY_S", (3_600, 3_600))  # as after many failed measurements
+    advertised.sites = {"node-1": "east", "node-2": "west", "node-3": "west"}
+    sdk = open_sdk(select(cluster, "node-1", "node-2", site="east", leave_site=leave_site))
+    await find_server(sdk)
+    await wait_for_nodes(sdk, "node-1", "node-2")
+    advertised.histories |= {"node-2": 1_000, "node-3": 1_000}  # West has continued alone, and node-1 runs on.
+    shared = sdk.client._shared
+    shared.saw("node-2", advertised.make_header("node-2"))
+    await eventually(lambda: shared.nodes["node-1"].is_outdated and shared.nodes["node-1"].measurement.repeats)
+    advertised.histories["node-1"] = 1_000
+    encrypted = crypto_pb2.EncryptResponse(header=advertised.make_header("node-1"))
+    cluster.nodes["node-1"].on(ENCRYPT, crypto_pb2.EncryptRequest, lambda *_: encrypted)
+    await eventually(lambda: "node-1" in shared.router.endpoints)
+    await sdk("encrypt", "k", b"secret")
+    assert len(cluster.nodes["node-1"].requests(ENCRYPT)) == 1
 
 
 async def test_a_pickled_client_knows_the_members(cluster, advertised, open_sdk):
