@@ -95,28 +95,29 @@ def iterate_searched(state: State, key: KeyRecord) -> Iterator[int]:
     """Yields the superseded versions that a search by MAC has to try, in ascending order.
 
     A client's index may hold MACs from any version that was once active, is not below the key's minimums, and is
-    not destroyed or about to be. Versions that cannot be used now, such as disabled ones, are included. A version
-    that was recovered from a backup may have a higher number than the primary one.
+    not erased. Versions that cannot be used now, such as disabled or scheduled ones, are included. A version that
+    was recovered from a backup may have a higher number than the primary one.
     """
     for number in iterate_numbers(state, key.key_id, max(key.min_decrypt, key.min_encrypt) - 1):
         version = state.versions[key.key_id, number]
-        is_gone = version.state in (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
-        if number != key.primary and version.activate_ms and not is_gone:
+        if number != key.primary and version.activate_ms and version.state is not VersionState.DESTROYED:
             yield number
 
 
 def require_unsearched(state: State, key_id: str, number: int) -> None:
-    """Refuses with ILLEGAL_TRANSITION to destroy a version without which a search would silently miss rows."""
+    """Refuses with ILLEGAL_TRANSITION to schedule the destruction of a version that searches by MAC still use."""
     if not is_in_use(state, key_id) or state.keys[key_id].deletion_protection:  # that has a refusal of its own
         return
     key = state.keys[key_id]
-    if key.allow_older_versions and key.algorithm in MACS and number in iterate_searched(state, key):
+    if not (key.allow_older_versions and key.algorithm in MACS and number in iterate_searched(state, key)):
+        return
+    if (present := state.versions[key_id, number].state) is not VersionState.DESTROY_SCHEDULED:
         raise Refusal(
             "ILLEGAL_TRANSITION",
             f"keys/{key_id}/versions/{number} still serves searches of an index, which would miss rows without "
             f"it; index its data again with the primary version, and run `qkms keys update {key_id} "
             f"--min-encrypt-version {number + 1}` first. To destroy the whole key, disable it first",
-            state=state.versions[key_id, number].state.name,
+            state=present.name,
         )
 
 
