@@ -151,8 +151,9 @@ def checkout(healthy: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     bootstrap_cluster(
         tmp_path / "example", ClusterSpec("example", [InitialNode("node-1", "127.0.0.1")], "example")
     )
-    with contextlib.suppress(KeyExists):
-        healthy.payments.create_key("backups")
+    for name in ("backups", "pay.cards"):
+        with contextlib.suppress(KeyExists):
+            healthy.payments.create_key(name)
     with contextlib.suppress(KeyExists):
         healthy.payments.create_key("tde", exportable=True)
     with contextlib.suppress(KeyExists):
