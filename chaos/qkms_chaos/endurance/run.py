@@ -4,7 +4,8 @@ The run fails if a process ends, a log or a response shows an internal error, or
 the end. It also fails if descriptors or tasks remain after the clients have left, or if `growth.py` finds a leak.
 
 Threads need not be released at rest. grpcio adds one whenever all are busy, as in a burst of handshakes, and ends
-one only after 20 idle seconds, so a node that never rests keeps them.
+one only after 20 idle seconds, so a node that never rests keeps them. On an overloaded machine, a long run can
+therefore report the threads of the first node, which gets the bursts. They are named `event_engine`.
 """
 
 import asyncio
