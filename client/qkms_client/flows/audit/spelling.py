@@ -73,7 +73,7 @@ def explain_no_match(
     if not _USUAL_CREDENTIAL.fullmatch(credential):
         yield f"the credential {credential!r} must be a serial number, a token's id, or a name such as tokens/ID"
     elif credential and "*" not in credential and not (principal or method or resource or code or request_id):
-        yield f"no call has the credential {credential!r}; check it with qkms cert inventory, or qkms token list"
+        yield f"check the credential {credential!r} with qkms cert inventory, or qkms token list"
     if metadata and not is_of_calls:
         yield "mutations have no metadata; search the calls"
     elif metadata and not {"=", "*"} & set(metadata):

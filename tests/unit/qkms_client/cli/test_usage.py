@@ -203,4 +203,4 @@ def test_a_search_for_a_credential_names_what_it_misses(qkms, server, used):
     warnings = qkms("audit", "query", "calls", "--credential", str(profile.certificate), "--start", later).stderr
     assert f"created {token.record.name}; " in warnings
     assert f"created {grant.name}; " in warnings
-    assert "no call has the credential" in qkms("audit", "query", "calls", "--credential", "AB" * 19).stderr
+    assert "check the credential" in qkms("audit", "query", "calls", "--credential", "AB" * 19).stderr
