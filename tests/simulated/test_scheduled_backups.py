@@ -178,7 +178,7 @@ def test_steady_changes_leave_few_files_which_restore_everything(tmp_path, monke
         audit = [tmp_path / "audit"]
         for segments, keys, lost in ((tmp_path / "segments", 60, 0), (None, 0, 60)):
             report = await sim.operator.plan_restore(
-                file, "node-1", shares=shares.texts, segments=segments, audit=audit
+                file, "node-1", shares=shares.texts, ignore_signature=True, segments=segments, audit=audit
             )
             assert (report.restored["keys"], len(report.lost)) == (keys, lost)
 
@@ -205,7 +205,9 @@ def test_shares_open_segments_and_an_eavesdropper_does_only_without_qkd(tmp_path
         [path] = tmp_path.glob("*.backup")
         file = io.BytesIO(path.read_bytes())
         segments = tmp_path / "segments"
-        report = await sim.operator.plan_restore(file, "node-1", shares=shares.texts, segments=segments)
+        report = await sim.operator.plan_restore(
+            file, "node-1", shares=shares.texts, ignore_signature=True, segments=segments
+        )
         assert (read_info(file).key_count, read_info(file).has_secret) == (0, fault != "no QKD")
         assert report.restored["keys"] == (fault != "public key alone")
 

@@ -11,7 +11,6 @@ import click
 from qkms.fs import lookup
 from qkms.fs.places import has_audit_copies
 from qkms.fs.segment_files import FOLDER
-from qkms.pki.backup_signature import locate_signature
 from qkms.plurals import count_of
 from qkms_client.cli.output import warn
 from qkms_client.formats.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
@@ -101,12 +100,6 @@ def find_segments(backup: Path) -> Path | None:
 def find_audit_copy(backup: Path) -> Path | None:
     """Returns the folder to which nodes copy the audit log, if there is one beside the backup."""
     return next(filter(has_audit_copies, _list_beside(backup, "audit")), None)
-
-
-def find_signature(backup: Path) -> Path:
-    """Returns the place of a backup's signature, which may be beside the target of a link. Raises OSError."""
-    places = [locate_signature(backup), locate_signature(Path(os.path.realpath(backup)))]
-    return next(filter(lookup.exists, places), places[0])
 
 
 def advise_access(problem: str) -> str:

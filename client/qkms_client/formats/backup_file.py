@@ -192,6 +192,8 @@ def _backup_key(
             return derive_key_and_secret(passphrase, parameters)
         except CryptoError as error:
             raise BackupInvalid(f"the passphrase or its parameters cannot be used: {error}") from error
+    if not header.recovery_set_id:  # any shares would open it, and nobody would ask for its signature
+        raise BackupInvalid("this backup names neither a passphrase nor a recovery set: it is damaged or forged")
     if not shares:
         raise RecoveryFailed(
             f"this backup needs shares of recovery set {header.recovery_set_id}; none were given; give them"

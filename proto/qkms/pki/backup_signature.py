@@ -90,11 +90,14 @@ def parse_signature(data: bytes) -> Signature:
         raise BackupRejected("its signature file is damaged") from None
 
 
-def verify_content(backup: BinaryIO, signature: Signature) -> None:
-    """Reads a whole backup. Raises BackupRejected unless the key of the first certificate has signed it."""
-    backup.seek(0)
-    digest = hashlib.sha256()
-    size = 0
+def verify_content(backup: BinaryIO, signature: Signature, start: bytes = b"") -> None:
+    """Reads a whole backup. Raises BackupRejected unless the key of the first certificate has signed it.
+
+    `start` is what the caller has already read and relies on. It is not read again, because the file may change.
+    """
+    size = len(start)
+    backup.seek(size)
+    digest = hashlib.sha256(start)
     while data := backup.read(_READ_BYTES):
         digest.update(data)
         size += len(data)

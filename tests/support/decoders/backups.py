@@ -63,7 +63,11 @@ DECODERS = (
     ),
     Decoder(
         "signature of a backup",
-        ("qkms.pki.backup_signature", "qkms_client.cli.commands.backups.backup_check"),
+        (
+            "qkms.pki.backup_signature",
+            "qkms_client.formats.backup_signer",
+            "qkms_client.cli.commands.backups.backup_check",
+        ),
         file(locate_signature(SIGNED), lambda: check_file(SIGNED, locate_signature(SIGNED), TRUSTED)),
         SIGNATURE,
         regressions=(b"[" * 100_000, SIGNATURE.replace(b'"size": ', b'"size": 1e999, "x": ')),

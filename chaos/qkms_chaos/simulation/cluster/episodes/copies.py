@@ -221,6 +221,7 @@ async def _check_folder(
         host.name,
         [*acknowledged, "copied-0"],
         shares=shares,
+        ignore_signature=True,
         segments=folder / FOLDER,
         branch=history.branch.id if history.branch else "",
         skip_missing=True,

@@ -67,7 +67,11 @@ async def restore(episode: EpisodeContext, empty_s: float = 0.0) -> None:
         async def send() -> None:
             if cluster.truth.latest.history == history:
                 await operator.restore_backup(
-                    io.BytesIO(backup), rng.choice(holders), passphrase=PASSPHRASE, shares=shares
+                    io.BytesIO(backup),
+                    rng.choice(holders),
+                    passphrase=PASSPHRASE,
+                    shares=shares,
+                    ignore_signature=True,
                 )
 
         await cluster.retry(send)

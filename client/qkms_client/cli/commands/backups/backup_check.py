@@ -14,16 +14,17 @@ from qkms.durations import describe_duration
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
 from qkms.fs.pem import PemSource, read_pem
-from qkms.pki.backup_signature import read_signature, verify_content, verify_signer
+from qkms.pki.backup_signature import read_signature
 from qkms.plurals import count_of
 from qkms_client.cli import options
-from qkms_client.cli.backup_choice import advise_access, describe_rivals, find_segments, find_signature
+from qkms_client.cli.backup_choice import advise_access, describe_rivals, find_segments
 from qkms_client.cli.commands.backups.folder_report import CheckedHistory, describe_history, judge_history
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.errors import BackupInvalid, ProfileInvalid
 from qkms_client.formats.backup_file import read_info
+from qkms_client.formats.backup_signer import find_signature, verify_signature
 from qkms_client.formats.inventory import take_inventory
 from qkms_client.formats.segments import reject_broken_link
 from qkms_client.profile import VARIABLE
@@ -126,11 +127,7 @@ def check_file(file: Path, signature_file: Path | None, trusted: list[x509.Certi
             signature_file = signature_file or find_signature(file)
             if not lookup.exists(signature_file):
                 raise BackupRejected(f"{signature_file} is missing, so only `qkms backup verify` can check it")
-            signature = read_signature(signature_file)
-            verify_content(source, signature)
-        if info.create_time is None:
-            raise BackupRejected("its header has no time")
-        signer = verify_signer(signature, trusted, info.node_id, info.create_time) if trusted else ""
+            signer = verify_signature(source, info, read_signature(signature_file), trusted)
     except BackupInvalid as error:
         return Checked(str(file), False, problem=error.message)
     except BackupRejected as error:

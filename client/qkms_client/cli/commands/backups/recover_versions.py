@@ -109,6 +109,7 @@ def recover(
             audit=audit,
             at=at,
             replace_destroyed=replace_destroyed,
+            ignore_signature=ignore_signature or dry_run,
             progress=build_progress(),
             timeout=settings.timeout or STEP_S,
         )

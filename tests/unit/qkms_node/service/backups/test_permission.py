@@ -39,7 +39,7 @@ async def test_a_job_saves_backups_that_it_cannot_open(tmp_path):
             job.save_backup(file.write, passphrase=b"a passphrase of its own", argon2_memory_kib=8192),
             job.init_recovery(3, 2, replace=shares.set_id),
             job.get_recovery(),
-            job.restore_backup(file, "node-1", shares=shares.texts),
+            job.restore_backup(file, "node-1", shares=shares.texts, ignore_signature=True),
         ):
             with pytest.raises(errors.PermissionDenied):
                 await refused

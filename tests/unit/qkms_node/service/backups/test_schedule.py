@@ -121,7 +121,7 @@ async def test_neither_a_restored_nor_another_cluster_deletes_the_backups(site):
             other = await site.wait_for_backup(site.pass_interval)
         assert set(site.list()) == {*lost, other}
         file = io.BytesIO(lost[0].read_bytes())
-        await kms.restore_backup(file, "node-1", shares=shares, ignore_newer_backups=True)
+        await kms.restore_backup(file, "node-1", shares=shares, ignore_signature=True, ignore_newer_backups=True)
         await eventually(lambda: read(site.list()[-1]).active_epoch > read(lost[0]).active_epoch)
         await site.wait_for_passes()
         assert read(site.list()[-1]).history == (await kms.status()).history.id

@@ -209,7 +209,9 @@ async def test_a_compromise_in_a_later_history_survives_a_recovery(site):
         await site.wait_until_copied(b"keys/other")
     async with site.run("restored") as kms:
         file = io.BytesIO(first.read_bytes())
-        await kms.restore_backup(file, "node-1", shares=site.shares.texts, ignore_newer_backups=True)
+        await kms.restore_backup(
+            file, "node-1", shares=site.shares.texts, ignore_signature=True, ignore_newer_backups=True
+        )
         await create(site, "new")
         await kms.compromise_version("leaked", 1)
         await erase(kms, "leaked", is_active=False)
@@ -228,7 +230,9 @@ async def test_a_rehearsal_is_told_from_a_restore_even_if_production_is_idle(sit
         production = site.node.ledger()
     async with site.run("rehearsal") as kms:
         file = io.BytesIO(first.read_bytes())
-        await kms.restore_backup(file, "node-1", shares=site.shares.texts, ignore_newer_backups=True)
+        await kms.restore_backup(
+            file, "node-1", shares=site.shares.texts, ignore_signature=True, ignore_newer_backups=True
+        )
         await create(site, "trial")
     rehearsed = choose_backup(site.folder, None)
     assert rehearsed != first, "so far, it is a restore after a loss"
@@ -306,7 +310,8 @@ async def test_a_recovery_that_exceeds_a_quota_changes_no_key(site):
             await kms.destroy_version(name, 1, grace=timedelta(0))
             await kms.delete_key(name)
         await kms.create_key("shop.c")
+        options = {"shares": site.shares.texts, "ignore_signature": True, "replace_destroyed": True}
         with pytest.raises(errors.QuotaExceeded, match="the recovery adds 2"):
-            await kms.recover_versions(file, "node-1", names, shares=site.shares.texts, replace_destroyed=True)
+            await kms.recover_versions(file, "node-1", names, **options)
         assert [key.name async for key in kms.list_keys()] == ["keys/shop.c"]
-        await kms.recover_versions(file, "node-1", names[:1], shares=site.shares.texts, replace_destroyed=True)
+        await kms.recover_versions(file, "node-1", names[:1], **options)

@@ -1,5 +1,6 @@
 """A restore finds the withdrawals in a real folder whichever audit files are left, or says what it cannot read."""
 
+import asyncio
 import io
 import os
 import random
@@ -8,6 +9,7 @@ import shutil
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import click
@@ -22,6 +24,8 @@ from qkms_client import AsyncClient, errors
 from qkms_client.cli.backup_choice import choose_backup
 from qkms_client.cli.commands.backups import backup_check, folder_report
 from qkms_client.cli.failure import UNTRUSTED
+from qkms_client.formats.backup_file import open_backup
+from qkms_client.formats.backup_signer import require_signature
 from qkms_client.formats.inventory import take_inventory
 from qkms_node.config.sections import LimitsSection
 from qkms_node.ledger import commands as c
@@ -77,7 +81,12 @@ async def pass_time():
 
 
 async def send(site, method, backup, *arguments, **options):
-    options = {"shares": site.shares.texts, "segments": site.folder / "segments"} | options
+    """Ignores the signature, because each of these nodes has a CA of its own."""
+    options = {
+        "shares": site.shares.texts,
+        "segments": site.folder / "segments",
+        "ignore_signature": True,
+    } | options
     return await method(io.BytesIO(backup.read_bytes()), "node-1", *arguments, **options)
 
 
@@ -248,6 +257,53 @@ async def test_a_backup_without_a_signature_under_the_profiles_ca_is_refused(sit
             await kms.get_key("sound")
         assert (await site.run_command(node, "restore", site.folder, "--ignore-signature")).returncode == 0
         assert (await kms.get_key("sound")).primary_version == 1
+
+
+@pytest.mark.parametrize("words", [("restore",), ("recover", "sound")])
+async def test_the_signature_is_checked_again_after_the_shares_are_typed(site, words):
+    def type_shares(pipe, signature):
+        with pipe.open("w") as typed:  # This waits until the command asks for them.
+            signature.unlink()
+            typed.write("\n".join(site.shares.texts))
+
+    async with site.run() as kms:
+        await kms.create_key("sound")
+        backup = await site.start()
+        os.mkfifo(pipe := site.home / "typed")
+        _, refused = await asyncio.gather(
+            asyncio.to_thread(type_shares, pipe, locate_signature(backup)),
+            site.run_command(site.node, words[0], backup, *words[1:], "--share-file", pipe),
+        )
+    assert (refused.returncode, "nothing proves" in refused.stderr) == (UNTRUSTED, True), refused.stderr
+
+
+async def test_the_sdk_takes_a_backup_for_shares_only_with_a_signature_under_the_profiles_ca(site):
+    async with site.run() as kms:
+        await kms.create_key("sound")
+        first = await site.start()
+        second = await site.wait_for_backup(site.pass_interval)
+        shares = site.shares.texts
+        recover = partial(kms.recover_versions, node="node-1", names=["sound"], shares=shares)
+        plan = partial(kms.plan_restore, node="node-1", shares=shares)
+        with first.open("rb") as file:
+            assert (await plan(file)).restored["keys"] == 1
+        stream = io.BytesIO(first.read_bytes())
+        assert (await recover(stream, signature=locate_signature(first).read_bytes())).versions
+        for call in (recover, plan):
+            with pytest.raises(errors.BackupInvalid, match=r"no \.signature file"):
+                await call(stream)
+            with pytest.raises(errors.BackupInvalid, match="that of another file"):
+                await call(stream, signature=locate_signature(second).read_bytes())
+        swapped = open_backup(io.BytesIO(second.read_bytes()), None, shares)
+        with first.open("rb") as file, pytest.raises(errors.BackupInvalid, match="damaged or altered"):
+            require_signature(file, swapped, None, kms.profile.read_ca())
+    async with local_node(site.home / "new") as node, AsyncClient(node.profile()) as kms:
+        with second.open("rb") as file:
+            with pytest.raises(errors.BackupInvalid, match="is not from this CA") as refused:
+                await kms.restore_backup(file, "node-1", shares=shares)
+            assert "ignore_signature=True" in refused.value.advice
+            assert [key async for key in kms.list_keys()] == []
+            assert (await kms.restore_backup(file, "node-1", shares=shares, ignore_signature=True)).key_count == 1
 
 
 async def test_a_recovery_counts_against_the_limit_of_keys(site):

@@ -69,7 +69,11 @@ async def test_small_files_are_opened_only_if_they_are_needed(tmp_path, monkeypa
     async with local_node(tmp_path / "new") as node, AsyncClient(node.profile()) as kms:
         await node.node.wait_root()
         with backup.open("rb") as file:
-            later = {"segments": site.folder / "segments", "audit": [site.folder / "audit"]}
+            later = {
+                "segments": site.folder / "segments",
+                "audit": [site.folder / "audit"],
+                "ignore_signature": True,
+            }
             restored = await kms.restore_backup(file, "node-1", shares=site.shares.texts[:2], **later)
     assert restored.key_count == 5
     assert opened.isdisjoint(small) == (fault == "none")

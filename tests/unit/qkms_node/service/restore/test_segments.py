@@ -211,6 +211,6 @@ async def test_a_backup_of_an_older_node_is_continued(site, monkeypatch):
             await kms.save_backup(file.write)
         await fill(site, ["b"])
         monkeypatch.setattr(Preparation, "prepare", prepare_twice)
-        report, warnings = await plan(site, saved)
+        report, warnings = await plan(site, saved, ignore_signature=True)
         assert report.restored["keys"] == 2
         assert not warnings

@@ -14,13 +14,14 @@ import pytest
 from basics.eventually import eventually
 from one_node.local_node import LocalNode, local_node
 from one_node.root_waits import recoverable
+from qkms.crypto.backup import preamble, wrap_file_key
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import cluster_pb2_grpc
 from qkms_chaos.canary import search_tree
 from qkms_client import AsyncClient
 from qkms_client import errors as e
-from qkms_client.formats.backup_file import open_backup, read_info, verify
+from qkms_client.formats.backup_file import join_share_texts, open_backup, read_info, verify
 from qkms_client.types import EpochState, NodeStatus
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import SealSection
@@ -173,7 +174,9 @@ async def test_a_backup_restores_into_a_new_cluster_and_not_into_another(
     file = await saved(kms, PASSPHRASE if by_passphrase else None)
     root = bytes(next(iter(node.roots()._roots.values())).reveal())
     await kms.create_key("after-the-backup")
-    key: dict[str, Any] = {"passphrase": PASSPHRASE} if by_passphrase else {"shares": shares}
+    key: dict[str, Any] = (
+        {"passphrase": PASSPHRASE} if by_passphrase else {"shares": shares, "ignore_signature": True}
+    )
 
     check = verify(io.BytesIO(file), open_backup(io.BytesIO(file), key.get("passphrase"), key.get("shares", ())))
     assert (check.info.key_count, check.size, check.info.cluster_id) == (21, len(file), "test")
@@ -207,6 +210,16 @@ async def test_a_backup_restores_into_a_new_cluster_and_not_into_another(
         assert await other.verify_recovery(shares) == (3,), "the recovery key was restored too"
     (tmp_path / "file").write_bytes(file)
     assert search_tree(tmp_path, {"root": root, "passphrase": PASSPHRASE}) == []
+
+
+async def test_shares_open_no_backup_that_evades_the_signature_by_naming_no_recovery_set(
+    source: tuple[LocalNode, AsyncClient],
+) -> None:
+    shares = (await source[1].init_recovery(3, 2)).texts
+    wrapped = wrap_file_key(join_share_texts(shares).private.public, bytes(32), "test", "")
+    forged = preamble(pb.BackupHeader(cluster_id="test", sealed_file_key=wrapped).SerializeToString())
+    with pytest.raises(e.BackupInvalid, match="neither a passphrase nor a recovery set"):
+        open_backup(io.BytesIO(forged), None, shares)
 
 
 async def test_damaged_backups_and_wrong_keys_are_refused_offline_and_by_the_node(

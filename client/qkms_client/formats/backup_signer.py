@@ -1,0 +1,67 @@
+"""Checks that a node has written a backup.
+
+Anybody can encrypt to the recovery key, so a forged backup opens with the shares, and brings the forger's keys and
+policies. A passphrase authenticates its backup, which therefore needs no signature.
+"""
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import BinaryIO
+
+from cryptography import x509
+
+from qkms.errors import BackupRejected
+from qkms.fs import lookup
+from qkms.pki.backup_signature import (
+    Signature,
+    locate_signature,
+    parse_signature,
+    read_signature,
+    verify_content,
+    verify_signer,
+)
+from qkms_client.errors import BackupInvalid
+from qkms_client.formats.backup_file import OpenedBackup
+from qkms_client.types.roots import BackupInfo
+
+
+def find_signature(backup: Path) -> Path:
+    """Returns the place of a backup's signature, which may be beside the target of a link. Raises OSError."""
+    places = [locate_signature(backup), locate_signature(Path(os.path.realpath(backup)))]
+    return next(filter(lookup.exists, places), places[0])
+
+
+def verify_signature(
+    source: BinaryIO,
+    info: BackupInfo,
+    signature: Signature,
+    trusted: Sequence[x509.Certificate],
+    start: bytes = b"",
+) -> str:
+    """Returns the signer's SPIFFE id, or an empty text without `trusted` CAs. Raises BackupRejected, OSError."""
+    verify_content(source, signature, start)
+    if info.create_time is None:
+        raise BackupRejected("its header has no time")
+    return verify_signer(signature, trusted, info.node_id, info.create_time) if trusted else ""
+
+
+def require_signature(source: BinaryIO, backup: OpenedBackup, given: bytes | None, ca: bytes) -> None:
+    """Raises BackupInvalid unless a node under the CAs in the PEM text `ca` has signed the backup. Raises OSError.
+
+    Unless the signature is `given`, it must be beside the file. The check covers the header as it was opened,
+    whose file key authenticates whatever is read later.
+    """
+    name = getattr(source, "name", None)
+    try:
+        if given is not None:
+            signature = parse_signature(given)
+        elif isinstance(name, str | Path) and lookup.exists(path := find_signature(Path(name))):
+            signature = read_signature(path)
+        else:
+            raise BackupRejected("it has no .signature file beside it, and `signature` is not given")
+        verify_signature(source, backup.info, signature, x509.load_pem_x509_certificates(ca), backup.before)
+    except BackupRejected as rejection:
+        error = BackupInvalid(f"nothing proves that a node wrote the backup: {rejection}")
+        error.advice = "use another backup; if your cluster surely wrote this one, pass ignore_signature=True"
+        raise error from None
