@@ -40,7 +40,7 @@ from typing import TypeVar
 from qkms.access_patterns import ALLOWED_BY_DEFAULT, EXTERNAL, PAIRS, PART_OF, PARTNERS
 from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.ledger.access.ownership import is_owner
-from qkms_node.ledger.access.patterns import allows_key, any_matches, denies_key
+from qkms_node.ledger.access.patterns import allows_key, any_matches, denies_key, may_deny_prefix
 from qkms_node.ledger.command import Ownership
 
 N = TypeVar("N", "Rule", "Grant")
@@ -225,6 +225,13 @@ def decide(rules: Rules, call: Call, now_ms: int = 0) -> Decision:
 def holds(rules: Rules, call: Call) -> bool:
     """Whether rules alone allow the call, so that the principal may delegate it."""
     return _decide_by_rules(rules, call).reason is Reason.ALLOWED
+
+
+def denies_some(rules: Rules, call: Call, prefix: str) -> bool:
+    """Whether a rule may deny the call's action on some key whose id begins with `prefix`."""
+    denies = rules.list_candidates(call, allow=False)
+    patterns = (each for rule in denies if any_matches(rule.principals, call.principal) for each in rule.keys)
+    return any(may_deny_prefix(pattern, prefix) for pattern in patterns)
 
 
 def explain(rules: Rules, call: Call, now_ms: int = 0) -> Explanation:

@@ -59,3 +59,9 @@ def denies_key(pattern: str, key_id: str) -> bool:
     Key ids are compared without regard to case. The name of a pair of SAEs, which has a slash, is case-sensitive.
     """
     return matches(pattern, key_id) if "/" in key_id else matches(pattern.lower(), key_id.lower())
+
+
+def may_deny_prefix(pattern: str, prefix: str) -> bool:
+    """Returns True if the pattern of a deny rule covers some id that begins with `prefix`."""
+    start, star, _ = pattern.lower().partition("*")
+    return start.startswith(prefix.lower()) or bool(star and prefix.lower().startswith(start))

@@ -73,8 +73,8 @@ class Usage:
         return found[:limit], coverage
 
     def may_see_all(self, principal: str, prefix: str) -> bool:
-        """Whether a rule gives the principal all keys with this prefix. It ignores denies of only some of them."""
-        return self._guard.allows(principal, ACTION, f"{prefix}*", creator="")
+        """Whether the principal may see the usage of all keys with this prefix."""
+        return self._guard.allows_all(principal, ACTION, prefix)
 
     async def find_last_uses(self, principal: str, key_ids: Sequence[str]) -> tuple[dict[str, int], Coverage]:
         """Returns the time of the last call, or 0, for each of these keys whose usage the principal may see."""

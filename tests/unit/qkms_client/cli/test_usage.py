@@ -118,6 +118,18 @@ def test_a_permission_for_some_keys_does_not_pass_for_all():
     assert omits == [True, True, False, False]
 
 
+def test_a_deny_of_some_keys_is_reported_wherever_it_may_hide_one():
+    rules = [
+        Rule(actions=["*"]),
+        Rule(actions=["keys.*"], keys=["pay.card*", "hr"], allow=False),
+        Rule(actions=["crypto.*"], keys=["shop.*"], allow=False),
+    ]
+    with MemoryServer(rules) as server, server.client("auditor") as auditor:
+        prefixes = ("", "Pay.", "pay.cards", "pay.cash", "hr", "hr.", "shop.")
+        omits = [prefix for prefix in prefixes if auditor.key_usage(prefix=prefix).may_omit_keys]
+    assert omits == ["", "Pay.", "pay.cards", "hr"]
+
+
 def test_the_busiest_principal(qkms, used):
     [[principal, *rest]] = list_rows(qkms("audit", "busiest", "--method", "decrypt"))
     assert principal.endswith("/shop")
