@@ -24,9 +24,10 @@ def explain_expanded_key(error: Exception, *, is_encrypted: bool) -> str:
     """Completes a sentence about a private key that has failed to load because of its form; otherwise empty.
 
     OpenSSL writes an ML-DSA or ML-KEM key as a SEQUENCE of seed and expanded key, and the library reads only the
-    seed alone. It meets that SEQUENCE after the decryption, so the passphrase was right.
+    seed alone. It meets that SEQUENCE after the decryption, so the passphrase was right. A wrong one can yield
+    the same tag in another class by chance.
     """
-    if "unexpected tag (got Tag { value: 16, constructed: true" not in str(error):
+    if "unexpected tag (got Tag { value: 16, constructed: true, class: Universal" not in str(error):
         return ""
     forms = "-provparam ml-dsa.output_formats=seed-only -provparam ml-kem.output_formats=seed-only"
     return (

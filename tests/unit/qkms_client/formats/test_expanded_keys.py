@@ -4,8 +4,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.serialization import load_der_private_key
 
 from other_servers.other_programs import modern_openssl
+from qkms.crypto.unreadable import explain_expanded_key
 from qkms.pki.authority import AuthorityUnusable, read_key
 from qkms_client.errors import PrivateKeyInvalid
 from qkms_client.formats.private_keys import to_pkcs8
@@ -39,3 +41,10 @@ def test_the_right_passphrase_is_not_blamed(tmp_path, monkeypatch, algorithm, re
     openssl(str(caught.value).partition(": openssl ")[2] + " -passin pass:right -passout pass:right")
     assert b"ENCRYPTED" in Path("NEW").read_bytes()
     assert read("NEW")
+
+
+@pytest.mark.parametrize("noise", [b"\x70\1\0", b"\xb0\1\0", b"\xf0\1\0"])
+def test_the_noise_of_a_wrong_passphrase_is_not_taken_for_an_expanded_key(noise):
+    with pytest.raises(ValueError, match="unexpected tag") as caught:
+        load_der_private_key(noise, None)
+    assert not explain_expanded_key(caught.value, is_encrypted=True)
