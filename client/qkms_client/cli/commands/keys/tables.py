@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import replace
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
@@ -42,10 +41,14 @@ def show_key(settings: Settings, key: Key) -> None:
 
 
 def show_changed_key(settings: Settings, client: "Client", key: Key) -> None:
-    """Prints the result of a change. That lacks what other records say about the key, so it reads those."""
+    """Prints the result of a change. That lacks what other records say about the key, so it reads those.
+
+    JSON is the result alone, so that a repeated request prints the same even if the key has changed since.
+    """
     with suppress(QkmsError):
-        if (now := client.get_key(key, timeout=client.profile.attempt_timeout_s)).etag == key.etag:
-            key = replace(now, replayed=key.replayed, header=key.header)
+        now = key if settings.json else client.get_key(key, timeout=client.profile.attempt_timeout_s)
+        if now.etag == key.etag:
+            key = now
     show_key(settings, key)
 
 
