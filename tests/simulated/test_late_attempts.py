@@ -18,7 +18,9 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
     [
         ("log", "rotate", "ROTATION_PENDING", False),
         ("log", "destroy", "VERSION_IS_PRIMARY", False),
-        ("forward", "destroy", "VERSION_IS_PRIMARY", True),
+        ("forward", "destroy", "VERSION_IS_PRIMARY", False),
+        ("forward", "rotate", "ROTATION_PENDING", False),
+        ("forward", "update", "MIN_VERSION_TOO_HIGH", True),
         ("request", "rotate", "ROTATION_PENDING", True),
         ("request", "destroy", "VERSION_IS_PRIMARY", True),
     ],

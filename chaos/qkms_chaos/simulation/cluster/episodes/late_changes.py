@@ -6,7 +6,6 @@ caller, and a refusal whose reason is gone when the cut heals.
 
 import asyncio
 from contextlib import ExitStack, suppress
-from datetime import timedelta
 from functools import partial
 from uuid import uuid4
 
@@ -20,7 +19,8 @@ from qkms_client.errors import OutcomeUnknown
 
 PLACES = ("log", "forward", "request")
 """Where the first attempt waits: in a cut-off leader's log, on its way to the leader, or on its way to a node."""
-CHANGES = ("rotate", "destroy")
+CHANGES = ("rotate", "destroy", "update")
+"""A node forwards only an update at once. For the others it first waits for the quorum."""
 ATTEMPT_S = 0.3
 AFTERMATH_S = 3.0
 _CLIENT = "late-client"
@@ -63,9 +63,10 @@ async def delay_change(cluster: Cluster, place: str, change: str) -> QkmsError |
                 try:
                     if staged:
                         await client.rotate_key(key, expected_primary_version=1, request_id=request)
+                    elif change == "destroy":
+                        await client.destroy_version(key, 1, request_id=request)
                     else:
-                        # To choose a default, a cut-off node would wait for the quorum, and forward nothing.
-                        await client.destroy_version(key, 1, grace=timedelta(days=1), request_id=request)
+                        await client.update_key(key, min_encrypt_version=2, request_id=request)
                 except QkmsError as error:
                     await (colleague.abort_version(staged) if staged else colleague.rotate_key(key))
                     return error
