@@ -81,7 +81,9 @@ def test_stolen_and_lost_certificates(tmp_path):
         shell.run(f"qkms policy create ban --deny '*'\nqkms role create ban --policy ban --principal {ADMIN}")
         thieves[0].delete_role("ban")
         token = thieves[0].create_token(SERVICE, ttl=timedelta(hours=1)).record.name
-        assert f"{token}: qkms token revoke" in shell.run(runbook("A stolen administrator certificate"))
+        assert f"qkms token revoke {token.removeprefix('tokens/')}" in shell.run(
+            runbook("A stolen administrator certificate")
+        )
         wait_until_refused(thieves)
 
         # The thief gets the new certificate too, and locks everyone out.
