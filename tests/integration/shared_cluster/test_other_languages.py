@@ -312,16 +312,10 @@ def test_nothing_is_sent_to_a_kme_or_to_the_node_of_another_host(example, stand_
     assert kme.request_ids == elsewhere.request_ids == []
 
 
-def test_tls_is_hybrid_where_the_page_says_so(example, nodes, new_key_id):
+def test_tls_is_hybrid(example, nodes, new_key_id):
     with Wiretap(split_address(nodes[0])) as tap:
         example.run("--key", new_key_id(), nodes=[tap.address])
-    expected = True
-    if example.language == "node":
-        expected = tuple(map(int, re.findall(r"\d+", run("node", "-p", "process.versions.openssl").stdout))) >= (
-            3,
-            5,
-        )
-    assert (negotiated_group(tap.recordings[0].from_server) == X25519MLKEM768) == expected
+    assert negotiated_group(tap.recordings[0].from_server) == X25519MLKEM768
 
 
 def test_the_wheel_generates_a_java_class_per_message(tmp_path):
