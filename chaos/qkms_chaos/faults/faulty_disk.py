@@ -22,9 +22,9 @@ def build_shim(folder: Path) -> Path:
     """Compiles the shim into `folder`. Raises CompilerMissing."""
     compiler = shutil.which("cc")
     if compiler is None:
-        raise CompilerMissing("the disk shim needs a C compiler: install gcc and the C library's headers")
+        raise CompilerMissing("the disk shim needs a C compiler: install GCC 16 and the C library's headers")
     target = folder / "disk_shim.so"
-    flags = ["-std=gnu11", "-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror"]
+    flags = ["-std=gnu23", "-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror"]
     sources = sorted(SOURCES.glob("*.c"))
     subprocess.run([compiler, *flags, "-o", target, *sources, "-ldl"], check=True)
     return target

@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 typedef unsigned long ulong_t;
-typedef ulong_t (*function)();
+typedef ulong_t (*function)(ulong_t, ulong_t, ulong_t, ulong_t, ulong_t);
 struct list { unsigned char version[2]; function call[68]; };
 
 enum { FINALIZE = 1, GET_FUNCTION_LIST = 3, CLOSE_SESSION = 13, LOGIN = 18, LOGOUT = 19, ENCRYPT = 30, DECRYPT = 34 };
@@ -28,7 +28,7 @@ static void observe(int number) {
         fclose(logins);
     }
     if ((number == ENCRYPT || number == DECRYPT) && !unlink(LOSE))
-        real->call[CLOSE_ALL_SESSIONS](slot);
+        real->call[CLOSE_ALL_SESSIONS](slot, 0, 0, 0, 0);
 }
 
 static void hang(void) {
@@ -56,7 +56,7 @@ EACH(HANGING)
 
 ulong_t C_GetFunctionList(struct list **result) {
     void *library = dlopen(REAL, RTLD_NOW);
-    function get = library ? (function)dlsym(library, "C_GetFunctionList") : NULL;
+    typeof(C_GetFunctionList) *get = library ? dlsym(library, "C_GetFunctionList") : nullptr;
     if (!get || get(&real))
         return ARGUMENTS_BAD;
     ours = *real;

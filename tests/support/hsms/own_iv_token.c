@@ -6,12 +6,14 @@
 #include <sys/random.h>
 
 typedef unsigned long ulong_t;
-typedef ulong_t (*function)();
+typedef void (*function)();
 struct list { unsigned char version[2]; function call[68]; };
 struct mechanism { ulong_t kind; void *parameter; ulong_t length; };
 struct gcm { unsigned char *iv; ulong_t iv_length, iv_bits; void *aad; ulong_t aad_length, tag_bits; };
 
 enum { GET_FUNCTION_LIST = 3, ENCRYPT_INIT = 29, ENCRYPT = 30, AES_GCM = 0x1087, ARGUMENTS_BAD = 7 };
+
+#define CALL_REAL(NUMBER, LIKE) ((typeof(LIKE) *)real->call[NUMBER])
 
 static struct list *real, ours;
 static unsigned char own[12], *theirs;
@@ -19,7 +21,7 @@ static unsigned char own[12], *theirs;
 static ulong_t encrypt_init(ulong_t session, struct mechanism *asked, ulong_t key) {
     theirs = NULL;
     if (asked->kind != AES_GCM)
-        return real->call[ENCRYPT_INIT](session, asked, key);
+        return CALL_REAL(ENCRYPT_INIT, encrypt_init)(session, asked, key);
     struct gcm given = *(struct gcm *)asked->parameter;
     for (ulong_t i = 0; i < given.iv_length; i++)
         if (given.iv[i])
@@ -29,11 +31,11 @@ static ulong_t encrypt_init(ulong_t session, struct mechanism *asked, ulong_t ke
     theirs = given.iv;
     given.iv = own;
     struct mechanism changed = {AES_GCM, &given, sizeof given};
-    return real->call[ENCRYPT_INIT](session, &changed, key);
+    return CALL_REAL(ENCRYPT_INIT, encrypt_init)(session, &changed, key);
 }
 
 static ulong_t encrypt(ulong_t session, void *data, ulong_t length, void *out, ulong_t *out_length) {
-    ulong_t result = real->call[ENCRYPT](session, data, length, out, out_length);
+    ulong_t result = CALL_REAL(ENCRYPT, encrypt)(session, data, length, out, out_length);
 #ifndef SILENT
     if (theirs)
         memcpy(theirs, own, sizeof own);
@@ -43,7 +45,7 @@ static ulong_t encrypt(ulong_t session, void *data, ulong_t length, void *out, u
 
 ulong_t C_GetFunctionList(struct list **told) {
     void *library = dlopen(REAL, RTLD_NOW);
-    function get = library ? (function)dlsym(library, "C_GetFunctionList") : NULL;
+    typeof(C_GetFunctionList) *get = library ? dlsym(library, "C_GetFunctionList") : nullptr;
     if (!get || get(&real))
         return ARGUMENTS_BAD;
     ours = *real;

@@ -40,7 +40,7 @@ def _build_wrapper(folder: Path, name: str, *defines: str) -> Path | None:
         return None
     built = folder / f"{name}.so"
     source = Path(__file__).with_name(f"{name}.c")
-    options = ["-std=gnu11", "-shared", "-fPIC", f'-DREAL="{real}"', *defines]
+    options = ["-std=gnu23", "-shared", "-fPIC", f'-DREAL="{real}"', *defines]
     subprocess.run([compiler, *options, "-o", str(built), str(source), "-ldl"], check=True)
     return built
 
