@@ -163,7 +163,7 @@ def _load(name: str, folder: Path) -> Row:
 def _format_table(rows: Sequence[Row]) -> str:
     table = [list(asdict(rows[0])), *(list(asdict(row).values()) for row in rows)]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, cells, widths)).rstrip() for cells in table)
+    return "\n".join("  ".join(map(str.ljust, cells, widths, strict=False)).rstrip() for cells in table)
 
 
 def main() -> None:

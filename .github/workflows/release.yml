@@ -20,7 +20,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
+          python-version-file: .python-version
       - run: make dist
       - name: Require that the tag names the version in pyproject.toml
         run: ls "dist/qkms-${GITHUB_REF_NAME#v}-py3-none-any.whl"

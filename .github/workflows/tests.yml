@@ -19,7 +19,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -55,5 +55,9 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
+      - name: Install newer compilers and a newer Node.js than Debian's
+        run: |
+          micromamba create --yes --prefix /opt/languages --channel conda-forge gcc=16 nodejs=26
+          echo /opt/languages/bin >>"$GITHUB_PATH"
       - run: make test-tools
       - run: make ${{ matrix.target }}

@@ -75,7 +75,7 @@ class Capture:
         self.octets = 0
         self.dropped = 0
 
-    def __enter__(self) -> "Capture":
+    def __enter__(self) -> Capture:
         try:
             self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ETH_P_ALL))
         except PermissionError as error:

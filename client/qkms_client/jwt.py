@@ -66,12 +66,13 @@ class JwtSigner:
             key: Any = self._key or self._load()
             header = {**(headers or {}), "kid": key.kid}
             try:
-                return jwt.encode(dict(claims), key, self._choose_algorithm(key), header, json_encoder)
+                bound = jwt.Key.load(key, self._choose_algorithm(key))
+                return jwt.encode(dict(claims), bound, headers=header, json_encoder=json_encoder)
             except VersionConflict:
                 self._key = None
                 if time.monotonic() > deadline:
                     raise
-            except (InvalidField, AlgorithmUnsuitable):  # The name may now belong to a key of another algorithm.
+            except InvalidField, AlgorithmUnsuitable:  # The name may now belong to a key of another algorithm.
                 self._key = None
                 raise
 

@@ -16,6 +16,10 @@ def _succeeds(script: str, *arguments: str) -> bool:
     return call(["/bin/sh", "-c", script, "sh", *arguments], stdout=DEVNULL, stderr=DEVNULL) == 0
 
 
+def _is_current(python: str) -> bool:
+    return _succeeds('"$1" -c "import sys; sys.exit(sys.version_info < (3, 14))"', python)
+
+
 def _is_local(address: str) -> bool:
     try:
         family, *_, place = socket.getaddrinfo(address.rpartition(":")[0].strip("[]"), 0)[0]
@@ -67,6 +71,12 @@ _require(
 )
 _require(nodes <= {node}, f"This host has {', '.join(nodes - {node})}. Name each host after its only node.")
 _require(is_new or secrets.exists(), f"This host has a node, but no {secrets}. See docs/operate/ansible.md.")
+if Path("/opt/qkms/bin/pip").exists():
+    advice = "Move it to a newer one first, as the upgrade steps of 0.13.0 in CHANGELOG.md show."
+    _require(_is_current("/opt/qkms/bin/python"), f"/opt/qkms has a Python before 3.14. {advice}")
+else:
+    advice = "Install that, and name it in qkms_python."
+    _require(_is_current(sys.executable), f"This host's Python is older than 3.14, which qkms needs. {advice}")
 config = offered if is_new else _parse((secrets / "node.toml").read_text(), secrets / "node.toml")
 cluster = config.get("cluster", {})
 addresses = {member["id"]: member["raft_address"] for member in cluster.get("members", [])}

@@ -5,11 +5,9 @@ and what to do next. `api.errors` maps codes to gRPC statuses. No error contains
 """
 
 import asyncio
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from qkms.crypto.limits import FieldRefused
-
-E = TypeVar("E", bound=BaseException)
 
 
 class QkmsError(Exception):
@@ -32,7 +30,7 @@ class QkmsError(Exception):
         return copied
 
 
-def detach(error: E) -> E:
+def detach[E: BaseException](error: E) -> E:
     """Drops the traceback and the causes of an exception that is about to be stored, and returns it.
 
     A traceback holds the variables of its frames: the request, its plaintext, and usually whatever stores the
@@ -74,6 +72,6 @@ class InvalidField(QkmsError):
         self.problem = problem
 
     @staticmethod
-    def of(refused: FieldRefused) -> "InvalidField":
+    def of(refused: FieldRefused) -> InvalidField:
         """Converts the error of a check that the SDK shares."""
         return InvalidField(refused.field, refused.problem, refused.code, **refused.metadata)

@@ -1,16 +1,13 @@
 """Waits for work that outlives its callers.
 
-From Python 3.14 on, `asyncio.shield` logs a failure as an unhandled exception if the caller has given up. Such
+`asyncio.shield` logs a failure as an unhandled exception if the caller has given up. Such
 failures are ordinary here, like a wrong passphrase, and are kept for the caller's next attempt.
 """
 
 import asyncio
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def wait_shared(work: asyncio.Future[T]) -> T:
+async def wait_shared[T](work: asyncio.Future[T]) -> T:
     """Returns the result of `work`, or raises its exception. Cancelling the caller does not cancel the work."""
     if not work.done():
         work.remove_done_callback(_retrieve)
@@ -19,6 +16,6 @@ async def wait_shared(work: asyncio.Future[T]) -> T:
     return work.result()
 
 
-def _retrieve(work: asyncio.Future[T]) -> None:
+def _retrieve[T](work: asyncio.Future[T]) -> None:
     if not work.cancelled():
         work.exception()  # or asyncio would log it when the work is collected

@@ -221,7 +221,7 @@ def signed_by(key: AuditPublicKey, cluster_id: str, signed: SignedHead) -> bool:
         data = statement(cluster_id, signed.node_id, signed.key_id, signed.head)
         Ed25519PublicKey.from_public_bytes(key.ed25519).verify(signed.ed25519_signature, data)
         MLDSA65PublicKey.from_public_bytes(key.mldsa65).verify(signed.mldsa65_signature, data)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

@@ -17,6 +17,6 @@ class Position(NamedTuple):
     number: int
     check: bytes
 
-    def reaches(self, other: "Position") -> bool:
+    def reaches(self, other: Position) -> bool:
         """Whether this state has every change up to `other`: it is not earlier, or nothing changed in between."""
         return self[:2] >= other[:2] or self.check == other.check

@@ -156,7 +156,7 @@ def format_analysis(analysis: Analysis) -> str:
         for one in analysis.failures
     ]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    table = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    table = ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
     return "\n".join((describe_grade(analysis), "", *table))
 
 

@@ -8,7 +8,7 @@ import json
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
@@ -19,7 +19,6 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.errors import InvalidInput
 from qkms.v1 import key_pb2 as pb
 
-T = TypeVar("T")
 Json = Mapping[str, Any]
 
 MAX_BYTES = 8 << 20
@@ -83,7 +82,7 @@ def decode_backup(backup: str) -> pb.KeyBundle:
         raise InvalidInput(f"has more than {MAX_BYTES >> 20} MiB; rewrap the oldest data, then trim the key")
     try:
         content = json.loads(b64decode("".join(backup.split()), validate=True))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         content = None
     if not isinstance(content, dict) or not isinstance(content.get("policy"), dict):
         raise InvalidInput("is not a complete backup of a transit key, as `vault read transit/backup/NAME` gives")
@@ -276,7 +275,7 @@ def _encode_material(algorithm: Any, material: bytes) -> dict[str, Any]:
     return {"ec_d": private.private_value, "ec_x": public.x, "ec_y": public.y, "public_key": pem.decode()}
 
 
-def _read(parent: Mapping[Any, Any], name: str | int, kind: type[T]) -> T:
+def _read[T](parent: Mapping[Any, Any], name: str | int, kind: type[T]) -> T:
     """As in Go, an absent field has the zero value of its type."""
     value = parent.get(name)
     if value is None:

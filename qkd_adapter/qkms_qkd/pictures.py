@@ -20,7 +20,7 @@ class PlottingUnavailable(Exception):
     code = "PLOTTING_UNAVAILABLE"
 
 
-def new_figure(width: float, height: float) -> "Figure":
+def new_figure(width: float, height: float) -> Figure:
     """An empty figure of this size in inches. Raises PlottingUnavailable."""
     try:
         from matplotlib.figure import Figure
@@ -39,7 +39,7 @@ def choose_format(name: str) -> str:
     return suffix.removeprefix(".")
 
 
-def save(figure: "Figure", name: str) -> None:
+def save(figure: Figure, name: str) -> None:
     """Writes the figure to a file or stdout. Equal figures give equal files. Raises OSError."""
     from matplotlib import rc_context
 

@@ -45,7 +45,7 @@ class WrappingKey:
         """The plaintext. Raises KeyWrapError if it was wrapped under another key or context."""
         try:
             return self._aead.decrypt(wrapped[:_NONCE_BYTES], wrapped[_NONCE_BYTES:], context)
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise KeyWrapError(
                 "a stored key cannot be unwrapped: the key file does not belong to this database, or the database "
                 "was altered; restore both from the same time or start with an empty data_dir"

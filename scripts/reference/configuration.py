@@ -110,7 +110,7 @@ def _describe(section: mi.StructType, field: mi.Field) -> tuple[str, ...]:
     )
 
 
-def _describe_profile(owner: type, field: "dataclasses.Field[object]") -> tuple[str, ...]:
+def _describe_profile(owner: type, field: dataclasses.Field[object]) -> tuple[str, ...]:
     required = field.default is dataclasses.MISSING or isinstance(field.default, PemText)
     return (
         code(field.name),

@@ -56,7 +56,7 @@ def test_up_installs_what_the_manual_uses_with_its_cluster():
 
 
 @pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
-@pytest.mark.parametrize("minor", range(11, 16))
+@pytest.mark.parametrize("minor", [14, 15])
 def test_no_package_needs_a_compiler(minor, machine):
     platforms = [f"manylinux_2_{glibc}_{machine}" for glibc in range(5, NEWEST_GLIBC + 1)]
     platforms += [f"manylinux{name}_{machine}" for name in (1, 2010, 2014)]

@@ -90,5 +90,5 @@ def test_requests_of_nodes(algorithm):
 def test_tokens_of_logins(kind, algorithm):
     trusted = jwts.KeySet([jwt.get_algorithm_by_name(algorithm).to_jwk(key(kind).public_key(), as_dict=True)])
     for signer, expected in ((key(kind), {trusted}), (key(kind, 1), set())):
-        token = jwts.read_token(jwt.encode({"iss": "issuer", "exp": 60}, signer, algorithm), 0)
+        token = jwts.read_token(jwt.encode({"iss": "issuer", "exp": 60}, jwt.Key.load(signer, algorithm)), 0)
         assert jwts.find_signers(token, [trusted]) == expected

@@ -110,7 +110,7 @@ class Recorder:
         self._file: BinaryIO | None = None
         self.ops: list[Op] = []
 
-    def __enter__(self) -> "Recorder":
+    def __enter__(self) -> Recorder:
         self._file = self._path.open("ab")
         return self
 

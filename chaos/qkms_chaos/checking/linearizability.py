@@ -56,7 +56,7 @@ class _Placed(NamedTuple):
     above: int = 0
     unknown: int = 0
 
-    def with_fixed(self, n: int) -> "_Placed":
+    def with_fixed(self, n: int) -> _Placed:
         low = self.low
         above = self.above | 1 << (n - self.low)
         while above & 1:

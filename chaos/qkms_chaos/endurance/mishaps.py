@@ -117,7 +117,7 @@ class Mishaps:
                 process.resume()
 
     @asynccontextmanager
-    async def _connect(self, node: str) -> AsyncIterator["crypto_pb2_grpc.CryptoServiceAsyncStub"]:
+    async def _connect(self, node: str) -> AsyncIterator[crypto_pb2_grpc.CryptoServiceAsyncStub]:
         listener = self._rng.choice(["rpc.listen", "rpc.listen", "rpc.crypto_listen"])
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
         address = self._deployment.listeners[node][listener]

@@ -72,7 +72,7 @@ class Outcomes:
             outcome = str(refusal)
         except TimeoutError:
             outcome = "abandoned"
-        except (OSError, EOFError, httpx.TransportError):
+        except OSError, EOFError, httpx.TransportError:
             outcome = "disconnected"
         except Exception as error:
             outcome = "wrong"

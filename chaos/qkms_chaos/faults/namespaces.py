@@ -70,7 +70,7 @@ class NamespaceNetwork(Loopback):
     def _table(self) -> str:
         return f"qkms_{self._mark}"
 
-    def __enter__(self) -> "NamespaceNetwork":
+    def __enter__(self) -> NamespaceNetwork:
         problem = unavailable()
         if problem:
             raise Unsupported(problem)

@@ -70,7 +70,7 @@ class ToxiproxyNetwork(Loopback):
     def _before(self, caller: str, target: str) -> str:
         return f"{HOST}:{self._ports[caller, target]}"
 
-    def __enter__(self) -> "ToxiproxyNetwork":
+    def __enter__(self) -> ToxiproxyNetwork:
         server = self._server or self._ending.enter_context(ToxiproxyServer(self._layout.log("toxiproxy")))
         direct = Loopback(self._layout)
         for caller, target in self._pairs:

@@ -71,7 +71,7 @@ class ToxiproxyServer:
         self._log = log
         self._ending = ExitStack()
 
-    def __enter__(self) -> "ToxiproxyServer":
+    def __enter__(self) -> ToxiproxyServer:
         if ToxiproxyServer._taken:
             raise Unsupported("toxiproxy-python supports one server per process; end the other run first")
         [port] = free_ports(1)

@@ -33,7 +33,7 @@ class Verdict:
         """The breaches of all invariants."""
         return [f"{one.name}: {breach}" for one in self.judgements for breach in one.breaches]
 
-    def also(self, more: CheckResult) -> "Verdict":
+    def also(self, more: CheckResult) -> Verdict:
         """The same verdict with one more invariant."""
         return Verdict([*self.judgements, more], self.figures)
 

@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import count
 from multiprocessing import get_context
-from typing import TypeVar
 from unittest.mock import patch
 
 from rich.console import Console
@@ -17,8 +16,6 @@ from qkms_chaos.simulation.run import Outcome, Task, run
 
 _CHUNK = 4
 _MAX_RUNS = 80
-
-R = TypeVar("R")
 
 
 @dataclass
@@ -100,7 +97,7 @@ def shrink(failed: Outcome, run: Callable[[Task], Outcome]) -> Outcome:
     return leave_out(sorted({fault.episode for fault in failed.faults}), try_only) or failed
 
 
-def leave_out(episodes: list[int], try_only: Callable[[tuple[int, ...]], R | None]) -> R | None:
+def leave_out[R](episodes: list[int], try_only: Callable[[tuple[int, ...]], R | None]) -> R | None:
     """Drops episodes, the last first, while `try_only` still fails without them. Returns its last failure."""
     best = None
     runs = 0

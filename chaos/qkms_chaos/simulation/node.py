@@ -53,7 +53,7 @@ class Node(ABC):
 
     writes_by_round = True
 
-    def __init__(self, world: "World", name: str, disk: Disk, clock: NodeClock) -> None:
+    def __init__(self, world: World, name: str, disk: Disk, clock: NodeClock) -> None:
         self.world = world
         self.name = name
         self.disk = disk

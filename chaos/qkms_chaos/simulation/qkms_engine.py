@@ -7,7 +7,7 @@ process.
 
 import random
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from qkms_chaos.simulation.node import Ended, Node, OnBarrier, OnChanged, OnEnded
 from qkms_chaos.simulation.operators import address
@@ -27,7 +27,6 @@ from qkms_node.consensus.raft.reads import Waiter
 from qkms_node.consensus.raft.snapshots import Pause
 from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
 
-T = TypeVar("T")
 CLUSTER = "simulated"
 TIMING = Timing(election_timeout_min_s=0.2, election_timeout_max_s=0.5, heartbeat_s=0.05, leader_fallback_s=0.4)
 
@@ -161,7 +160,7 @@ class QkmsNode(Node):
 
     # The background thread.
 
-    def _in_background(self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
+    def _in_background[T](self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
         run = self.run
 
         def start() -> None:
@@ -172,7 +171,7 @@ class QkmsNode(Node):
 
         self.world.agenda.after(self._rng.uniform(0.0, 0.08), start)
 
-    def _work(self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
+    def _work[T](self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
         result: T | BaseException
         try:
             result = work(lambda: None)

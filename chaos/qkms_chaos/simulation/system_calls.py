@@ -189,7 +189,7 @@ class SimulatedPath(PosixPath):
     def mkdir(self, mode: int = 0o777, parents: bool = False, exist_ok: bool = False) -> None:
         """Does nothing: folders need no creation here."""
 
-    def iterdir(self) -> Iterator["SimulatedPath"]:  # type: ignore[override]
+    def iterdir(self) -> Iterator[SimulatedPath]:  # type: ignore[override]
         disk = self.calls.disk(str(self))
         disk.require_alive()
         for name in sorted(disk.names):
@@ -201,10 +201,10 @@ class SimulatedPath(PosixPath):
         self.calls.disk(str(self)).lookup(str(self))
         return SimpleNamespace(st_mode=S_IFREG)
 
-    def glob(self, pattern: str) -> Iterator["SimulatedPath"]:  # type: ignore[override]
+    def glob(self, pattern: str) -> Iterator[SimulatedPath]:  # type: ignore[override]
         return (path for path in self.iterdir() if fnmatchcase(path.name, pattern))
 
-    def exists(self) -> bool:
+    def exists(self, *, follow_symlinks: bool = True) -> bool:
         return self.calls.exists(self)
 
     def touch(self, mode: int = 0o666, exist_ok: bool = True) -> None:
@@ -213,7 +213,7 @@ class SimulatedPath(PosixPath):
     def unlink(self, missing_ok: bool = False) -> None:
         self.calls.disk(str(self)).remove(str(self))
 
-    def replace(self, target: Any) -> "SimulatedPath":
+    def replace(self, target: Any) -> SimulatedPath:
         self.calls.rename(self, target)
         return type(self)(target)
 

@@ -42,7 +42,7 @@ def identity(sae: str) -> Identity:
     return Identity("sae", sae.removeprefix("sae:"))
 
 
-def encryptor_of(world: World, sae: str) -> "Encryptor":
+def encryptor_of(world: World, sae: str) -> Encryptor:
     """An SAE that can use every node of a cluster."""
     return Encryptor(sae, northbound_urls(world.cluster), world.cluster.authority)
 
@@ -70,7 +70,7 @@ class Encryptor:
         self.files = TlsFiles(files.ca, files.certificate, files.private_key)
         self._http = httpx.AsyncClient(verify=client_context(self.files), trust_env=False)
 
-    async def __aenter__(self) -> "Encryptor":
+    async def __aenter__(self) -> Encryptor:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -2,14 +2,12 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 CLOSING_S = 0.2
 
-T = TypeVar("T")
 
-
-def run_and_drain(clients: Coroutine[Any, Any, T]) -> T:
+def run_and_drain[T](clients: Coroutine[Any, Any, T]) -> T:
     """Like `asyncio.run`, but gives closed channels the time to end their calls.
 
     Closing a channel only cancels its calls. gRPC reports their end a moment later, and offers no way to wait for

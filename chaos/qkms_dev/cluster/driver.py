@@ -79,7 +79,7 @@ class Cluster:
         command = self.network.inside(member, command)
         return Process(member, command, self.layout.log(member), self._environment.get(member))
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         return self
 
     def __exit__(

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import tomli_w
@@ -62,9 +62,6 @@ class KmePorts(msgspec.Struct, frozen=True):
     etsi014: int
     link: int
     skip: int = 0
-
-
-Ports = TypeVar("Ports", NodePorts, KmePorts)
 
 
 @dataclass(frozen=True)
@@ -225,7 +222,7 @@ def _check_names(topology: TopologyFile) -> None:
             raise LayoutError(f"the development cluster uses the name {name} itself; rename that node or KME")
 
 
-def _choose(kind: type[Ports]) -> Ports:
+def _choose[Ports: (NodePorts, KmePorts)](kind: type[Ports]) -> Ports:
     return kind(*free_ports(len(kind.__struct_fields__)))
 
 
@@ -249,7 +246,7 @@ def with_free_ports(layout: Layout) -> Layout:
     return free
 
 
-def _replace_taken(ports: Ports) -> Ports:
+def _replace_taken[Ports: (NodePorts, KmePorts)](ports: Ports) -> Ports:
     numbers = msgspec.structs.asdict(ports).items()
     taken = [name for name, port in numbers if is_taken(port) or (name, port) == ("crypto", 0)]
     return msgspec.structs.replace(ports, **{name: free_ports(1)[0] for name in taken})

@@ -41,7 +41,7 @@ def write_login_variables(cluster: Cluster, operator: Client) -> Path:
     now = datetime.now(UTC)
     folder = cluster.layout.folder.absolute()
     claims = {"iss": URL, "aud": AUDIENCE, "sub": SUBJECT, "iat": now, "exp": now + TOKEN_TTL}
-    replace_durably(folder / "login.jwt", jwt.encode(claims, key, "ES256").encode())
+    replace_durably(folder / "login.jwt", jwt.encode(claims, jwt.Key.load(key, "ES256")).encode())
     variables = {
         "QKMS_LOGIN": ",".join(list_login_addresses(cluster)),
         "QKMS_CA": str(cluster.authority.certificate_path.absolute()),

@@ -87,7 +87,7 @@ def _locks() -> int:
 def _lock(port: int) -> bool:
     try:
         fcntl.lockf(_locks(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
-    except (BlockingIOError, PermissionError):  # locked by another process; the error depends on the system
+    except BlockingIOError, PermissionError:  # locked by another process; the error depends on the system
         return False
     return True
 

@@ -7,9 +7,6 @@ machine; the tests set it.
 import os
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 POLL_S = 0.05
 MAX_PAUSE_S = 3.0
@@ -39,7 +36,7 @@ def patient(seconds: float) -> float:
     return seconds * factor
 
 
-def wait_for(
+def wait_for[T](
     what: str,
     probe: Callable[[], T],
     timeout_s: float,

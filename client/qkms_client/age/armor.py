@@ -17,7 +17,6 @@ MAX_WHITE_SPACE = 1_024
 _COLUMNS = 64
 _LINE_BYTES = 48
 _READ_BYTES = 64 * 1024
-# Not possessive: before Python 3.11.5, `*+` keeps the part of a repetition that failed.
 _FULL_LINES = re.compile(rb"(?:[A-Za-z0-9+/]{64}\r?\n)*")
 _ENDING = re.compile(rb"(?:([A-Za-z0-9+/=]{4,64})\r?\n)?%b\r?(?:\n\s{0,%d})?" % (END, MAX_WHITE_SPACE))
 _MAX_ENDING = _COLUMNS + len(END) + 4 + MAX_WHITE_SPACE

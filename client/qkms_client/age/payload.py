@@ -72,7 +72,7 @@ def _read_nonce(source: BinaryIO) -> bytes:
 def _decrypt_chunk(cipher: ChaCha20Poly1305, number: int, chunk: bytes, last: bool) -> bytes:
     try:
         plain = cipher.decrypt(_chunk_nonce(number, last), chunk, None)
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise FileRejected(f"the file is truncated or was altered, at its chunk {number + 1}") from None
     if not plain and number:
         raise FileRejected("the file has an empty chunk at its end")

@@ -37,7 +37,7 @@ def is_covered(flow: Flow, covers: Iterable[Flow]) -> bool:
 
 def intersect_flows(one: Flow, other: Flow) -> Flow | None:
     """Returns the packets that belong to both flows, if there are any."""
-    common = Flow._make(map(_intersect, one, other))
+    common = Flow._make(map(_intersect, one, other, strict=False))
     return common if all(common) else None
 
 

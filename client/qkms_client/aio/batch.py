@@ -1,20 +1,17 @@
 """CryptoService: batches of calls."""
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.batch import Item
 from qkms_client.errors import QkmsError
 from qkms_client.flows.crypto import batch as flows
 
-T = TypeVar("T")
-
 
 class AsyncBatchCalls(AsyncRunner):
     """Sends many calls together; each has its own result."""
 
-    async def batch(self, items: Iterable[Item[T]], *, timeout: float | None = None) -> list[T | QkmsError]:
+    async def batch[T](self, items: Iterable[Item[T]], *, timeout: float | None = None) -> list[T | QkmsError]:
         """Makes any number of calls in as few messages as possible.
 
         Args:

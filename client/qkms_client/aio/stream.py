@@ -72,7 +72,7 @@ class AsyncStream:
             with suppress(RuntimeError):  # the event loop is closed
                 self._reading.cancel()
 
-    def _read(self) -> "asyncio.Task[Any]":
+    def _read(self) -> asyncio.Task[Any]:
         """Reads in a task that continues if the caller is cancelled: gRPC would otherwise end the stream."""
         if self._reading is None:
             self._reading = asyncio.create_task(self._call.read())
@@ -86,7 +86,7 @@ class AsyncStream:
             self._call.cancel()
 
 
-def _retrieve_error(reading: "asyncio.Task[Any]") -> None:
+def _retrieve_error(reading: asyncio.Task[Any]) -> None:
     """Keeps asyncio from reporting an error that nobody waits for any more."""
     if not reading.cancelled():
         reading.exception()

@@ -4,14 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 from qkms.fs.awaiting import WAIT_FOR, discard
 
-T = TypeVar("T")
 
-
-async def run_in_thread(function: Callable[[], T], slots: asyncio.Semaphore) -> T:
+async def run_in_thread[T](function: Callable[[], T], slots: asyncio.Semaphore) -> T:
     """Returns the function's result. If the caller is cancelled, so is what the function awaits, now or later.
 
     The function holds one of the `slots` until it first awaits something. Its stream may then wait for a slow

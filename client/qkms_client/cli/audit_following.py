@@ -204,7 +204,7 @@ def _load(file: Path | None, chain: str) -> Cursor:
         return Cursor(chain)
     try:
         cursor = _parse(read_file(file))
-    except (ValueError, TypeError, AttributeError, RecursionError):
+    except ValueError, TypeError, AttributeError, RecursionError:
         raise click.UsageError(f"{file} is not a cursor; name another file") from None
     if cursor.chain != chain:
         raise click.UsageError(f"{file} is not a cursor of the {chain}; give each chain its own file")

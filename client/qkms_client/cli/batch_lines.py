@@ -169,7 +169,7 @@ def format_line(members: Mapping[str, Any]) -> bytes:
 def _object(line: bytes) -> dict[str, Any]:
     try:
         members = json.loads(line, object_pairs_hook=_unique, parse_constant=_no_constant)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # Not chained: the error's message may quote the line.
         raise LineInvalid("the line is not a JSON object with unique names") from None
     if not isinstance(members, dict):
@@ -203,7 +203,7 @@ def _bytes(members: Mapping[str, Any], name: str) -> bytes:
     try:
         if isinstance(value, str):
             return base64.b64decode(value, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         pass
     advice = f"; give unencoded text in the field {_TEXT_FIELDS[name]}" if name in _TEXT_FIELDS else ""
     raise LineInvalid(f"{name} is not a base64 string{advice}")

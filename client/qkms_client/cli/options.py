@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from qkms_client.consistency import Consistency
     from qkms_client.profile import Profile
 
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 MAX_UINT32 = 2**32 - 1
 """Largest number that a request can hold, as a version or in seconds (over a century)."""
@@ -45,22 +44,22 @@ class Settings:
     timeout: float | None
     json: bool
 
-    def client(self) -> "CommandClient":
+    def client(self) -> CommandClient:
         """Creates the client for this command. Raises ProfileInvalid."""
         kind: type[CommandClient] = load_module("qkms_client.cli.command_client").CommandClient  # loads gRPC
         return kind(self.load_profile(), effects())
 
-    def crypto_client(self) -> "CryptoClient":
+    def crypto_client(self) -> CryptoClient:
         """Like `client`, for a command that only uses a key. It starts faster."""
         kind: type[CryptoClient] = load_module("qkms_client.cli.crypto_client").CryptoClient
         return kind(self.load_profile())
 
-    def file_client(self) -> "FileClient":
+    def file_client(self) -> FileClient:
         """Like `crypto_client`, for a command that encrypts or decrypts a file."""
         kind: type[FileClient] = load_module("qkms_client.cli.file_client").FileClient
         return kind(self.load_profile())
 
-    def load_profile(self) -> "Profile":
+    def load_profile(self) -> Profile:
         """Loads the profile, with --timeout as the time limit of its calls. Raises ProfileInvalid."""
         from qkms_client.profile import load_profile
 
@@ -73,7 +72,7 @@ class ConsistencyType(click.ParamType):  # type: ignore[type-arg]  # not generic
 
     name = "level"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> "Consistency":
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Consistency:
         """Parses the level. Raises click.BadParameter."""
         from qkms_client.consistency import STALE_OK, Consistency, at_least, bounded, linearizable
 
@@ -101,7 +100,9 @@ description = click.option(
 )
 
 
-def rotation_period(command: Command, *, accepted: str = "a --rotation-period under an hour") -> Command:
+def rotation_period[Command: Callable[..., Any]](
+    command: Command, *, accepted: str = "a --rotation-period under an hour"
+) -> Command:
     """Adds --rotation-period and --yes, which `confirm_period` reads."""
     command = click.option("--yes", is_flag=True, help=f"Accept {accepted} without asking.")(command)
     return click.option(
@@ -111,7 +112,7 @@ def rotation_period(command: Command, *, accepted: str = "a --rotation-period un
     )(command)
 
 
-def shared_option(*names: str, **attributes: Any) -> Callable[[Command], Command]:
+def shared_option[Command: Callable[..., Any]](*names: str, **attributes: Any) -> Callable[[Command], Command]:
     """A click.option for both groups and their commands; the value nearest to the command counts."""
     return click.option(*names, callback=_nearest, **attributes)
 
@@ -124,7 +125,7 @@ def _nearest(ctx: click.Context, param: click.Parameter, value: Any) -> Any:
     return ctx.meta.get(given, value)
 
 
-def global_options(command: Command, *, expose_value: bool = False) -> Command:
+def global_options[Command: Callable[..., Any]](command: Command, *, expose_value: bool = False) -> Command:
     """Adds --profile, --timeout and --json to a group, for its commands."""
     for option in (
         shared_option(
@@ -176,7 +177,7 @@ def _check_values(ctx: click.Context) -> None:
                 raise click.BadParameter(f"{each} is not a number up to {MAX_UINT32}", ctx, param)
 
 
-def common(command: Command) -> Command:
+def common[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --profile, --timeout and --json and passes them as `settings`, also those given before the command."""
 
     def combined(profile: Path | None, timeout: float | None, as_json: bool, **rest: Any) -> Any:
@@ -193,7 +194,7 @@ def common(command: Command) -> Command:
     return global_options(combined, expose_value=True)  # type: ignore[return-value]
 
 
-def consistency(command: Command) -> Command:
+def consistency[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --consistency."""
     return click.option(
         "--consistency",
@@ -203,7 +204,7 @@ def consistency(command: Command) -> Command:
     )(command)
 
 
-def request_id(command: Command) -> Command:
+def request_id[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --request-id."""
     return click.option(
         "--request-id",
@@ -212,7 +213,7 @@ def request_id(command: Command) -> Command:
     )(command)
 
 
-def required_grade(command: Command) -> Command:
+def required_grade[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --required-grade."""
     return click.option(
         "--required-grade",
@@ -221,7 +222,7 @@ def required_grade(command: Command) -> Command:
     )(command)
 
 
-def max_qber(command: Command) -> Command:
+def max_qber[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --max-qber."""
     return click.option(
         "--max-qber",
@@ -231,7 +232,7 @@ def max_qber(command: Command) -> Command:
     )(command)
 
 
-def required_context(command: Command) -> Command:
+def required_context[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --required-context."""
     return click.option(
         "--required-context",
@@ -242,7 +243,7 @@ def required_context(command: Command) -> Command:
     )(command)
 
 
-def context(command: Command) -> Command:
+def context[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --context and --literal."""
     return click.option(
         "--context",
@@ -252,32 +253,32 @@ def context(command: Command) -> Command:
     )(literal_option(command))
 
 
-def encoded(command: Command) -> Command:
+def encoded[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --base64."""
     return click.option("--base64", "encoded", is_flag=True, help="Use base64 for binary data.")(command)
 
 
-def input_file(command: Command) -> Command:
+def input_file[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --in."""
     return click.option("--in", "source", type=FileName(), default="-", help="File to read. Default: stdin.")(
         command
     )
 
 
-def batch(command: Command) -> Command:
+def batch[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --batch."""
     return click.option(
         "--batch", "many", is_flag=True, help="Process JSON lines, one item per line, with binary data in base64."
     )(command)
 
 
-def output_file(command: Command) -> Command:
+def output_file[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --out."""
     return click.option(
         "--out", "target", type=FileName(), default="-", help="New file to write. Default: stdout."
     )(command)
 
 
-def etag(command: Command) -> Command:
+def etag[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --etag."""
     return click.option("--etag", help="Refuse if the current etag is a different one.")(command)

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
 from itertools import islice
-from typing import Any, TypeAlias
+from typing import Any
 
 import click
 
@@ -33,7 +33,7 @@ from qkms_client.cli.tones import STATE_COLUMNS, find_tone
 
 _COMMAND = re.compile(r"(`[^`]+`\S*|\b(?:sudo|kubectl|qkms|qkms-node) .*?(?:[.,;](?= )|(?= \(docs/)|$))")
 
-Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
+type Json = "dict[str, Json] | list[Json] | str | int | float | bool | None"
 
 _OMITTED = frozenset({"header"})
 _BATCH = 100

@@ -8,7 +8,7 @@ import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -25,8 +25,6 @@ from qkms_client.cli.options import FileName
 from qkms_client.cli.output import warn
 from qkms_client.errors import RecoveryFailed
 
-Command = TypeVar("Command", bound=Callable[..., Any])
-
 _SHARE_PART = re.compile(r"[a-zA-Z2-7\s-]+")
 
 
@@ -42,7 +40,7 @@ class SecretCommand(click.Command):
         return []
 
 
-def passphrase_file(command: Command) -> Command:
+def passphrase_file[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --passphrase-file."""
     return click.option(
         "--passphrase-file",
@@ -52,7 +50,7 @@ def passphrase_file(command: Command) -> Command:
     )(command)
 
 
-def share_files(command: Command) -> Command:
+def share_files[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --share-file."""
     return click.option(
         "--share-file",

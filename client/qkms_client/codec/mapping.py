@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from functools import cache, partial
 from types import NoneType, UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
@@ -20,11 +20,10 @@ from qkms_client.consistency import duration
 from qkms_client.errors import AnswerNotUnderstood
 from qkms_client.types.omitted import OMITTED
 
-T = TypeVar("T")
 Reader = Callable[[Any], Any]
 
 
-def record(kind: type[T], message: Message, **given: object) -> T:
+def record[T](kind: type[T], message: Message, **given: object) -> T:
     """Creates a `kind`, a dataclass, from the fields of a message. `given`: values of fields that differ."""
     readers = _readers(kind, type(message))  # type: ignore[arg-type]
     return kind(**{name: read(message) for name, read in readers if name not in given}, **given)
@@ -52,7 +51,7 @@ def time(message: Timestamp) -> datetime | None:
         return None
     try:
         return datetime.fromtimestamp(message.seconds, UTC) + timedelta(microseconds=message.nanos // 1000)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise AnswerNotUnderstood(f"the response has a timestamp out of range: {message.seconds} s") from None
 
 
@@ -60,7 +59,7 @@ def length(message: Duration) -> timedelta:
     """Converts a duration. Raises AnswerNotUnderstood."""
     try:
         return message.ToTimedelta()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise AnswerNotUnderstood(f"the response has a duration out of range: {message.seconds} s") from None
 
 

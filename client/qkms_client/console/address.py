@@ -2,12 +2,10 @@
 
 import json
 from collections.abc import Iterable, Mapping
-from typing import TypeVar
 from urllib.parse import urlencode
 
 from nicegui import Client, ui
 
-_T = TypeVar("_T")
 _MAX_DIGITS = 6
 
 
@@ -27,7 +25,7 @@ class Address:
         text = self.get(name)
         return max(1, int(text)) if text.isdecimal() and len(text) <= _MAX_DIGITS else default
 
-    def choose(self, name: str, options: Iterable[_T]) -> _T:
+    def choose[T](self, name: str, options: Iterable[T]) -> T:
         """Returns the option that the address names, or else the first one."""
         known = list(options)
         return next((option for option in known if str(option) == self.get(name)), known[0])

@@ -3,13 +3,10 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import TypeVar
 
 from nicegui import ui
 
 from qkms.approvals import describe_wait
-
-T = TypeVar("T")
 
 WATCH_S = 0.2
 _listener: ContextVar[Callable[[str], None]] = ContextVar("listener")
@@ -21,7 +18,7 @@ def announce(approval_id: str) -> None:
         show(approval_id)
 
 
-async def run_in_dialog(dialog: ui.dialog, label: ui.label, call: Callable[[], Awaitable[T]]) -> T:
+async def run_in_dialog[T](dialog: ui.dialog, label: ui.label, call: Callable[[], Awaitable[T]]) -> T:
     """Returns the result of `call`. While it waits for an approval, `label` shows the id.
 
     Raises:

@@ -55,7 +55,9 @@ def add_page(monitor: Monitor) -> None:
             keys = await first(found)
             page = min(page, _count_pages(len(keys)))
             visible = keys[(page - 1) * PAGE :][:PAGE]
-            return _Listing(len(keys), page, list(map(_describe, visible, await primaries.fetch(visible))))
+            return _Listing(
+                len(keys), page, list(map(_describe, visible, await primaries.fetch(visible), strict=False))
+            )
 
         def draw(found: _Listing) -> None:
             counted = count_of(found.total, "key") if found.total else "No key that you may see matches."

@@ -55,7 +55,7 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
     async def decrypt() -> str:
         try:
             data = base64.b64decode("".join(ciphertext.value.split()), validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise ValueError("The ciphertext is not base64.") from None
         if is_rsa and not version.value:
             raise ValueError("Enter the version that has made this ciphertext.")

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from nicegui import ui
 
@@ -69,7 +69,6 @@ a:focus-visible, button:focus-visible { outline: 3px solid var(--qk-warn); outli
 """
 PAGE, MAX_ROWS = 25, 200
 """Rows on one page of a table, and in all of it; a search finds the others."""
-_Record = TypeVar("_Record")
 
 
 @contextmanager
@@ -213,7 +212,7 @@ def shown(value: object) -> str:
     return "" if value is None else str(value)
 
 
-async def first(found: AsyncIterator[_Record], limit: int = MAX_ROWS) -> list[_Record]:
+async def first[Record](found: AsyncIterator[Record], limit: int = MAX_ROWS) -> list[Record]:
     """The first records of a listing."""
     records = []
     async for record in found:

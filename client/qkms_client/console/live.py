@@ -5,7 +5,6 @@ import math
 import time
 from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime
-from typing import Generic, TypeVar
 
 from nicegui import ui
 
@@ -18,13 +17,12 @@ SLOW_S = 5.0
 """After waiting this long for the cluster, a page says so."""
 BLIND_S = 10.0
 """A viewer who may not read the status does not learn of changes, so the page reads this often."""
-_T = TypeVar("_T")
 
 
-def follow(read: Callable[[], _T], draw: Callable[[_T], object]) -> ui.column:
+def follow[T](read: Callable[[], T], draw: Callable[[T], object]) -> ui.column:
     """Draws what `read` returns, and again whenever that changes. `read` must not wait."""
     area = ui.column().classes("w-full gap-2")
-    shown = list[_T]()
+    shown = list[T]()
 
     def update() -> None:
         if shown != [value := read()]:
@@ -50,7 +48,7 @@ def set_stale(element: ui.element, is_stale: bool) -> None:
         element.classes(remove="qk-stale")
 
 
-class Live(Generic[_T]):
+class Live[T]:
     """Draws what `fetch` reads from the cluster, or its error.
 
     It reads again after each change of the ledger, at once when `inputs` returns something else, and after
@@ -62,8 +60,8 @@ class Live(Generic[_T]):
     def __init__(
         self,
         monitor: Monitor,
-        fetch: Callable[[], Coroutine[None, None, _T]],
-        draw: Callable[[_T], object],
+        fetch: Callable[[], Coroutine[None, None, T]],
+        draw: Callable[[T], object],
         inputs: Callable[[], object] = lambda: None,
         *,
         every_s: float = math.inf,
@@ -73,12 +71,12 @@ class Live(Generic[_T]):
         self._draw = draw
         self._inputs = inputs
         self._every_s = every_s
-        self._task: asyncio.Task[_T] | None = None
+        self._task: asyncio.Task[T] | None = None
         self._asked: tuple[object, object] | None = None
         self._revision = 0
         self._started_at = 0.0
         self._due_at = math.inf
-        self._shown: list[_T] = []
+        self._shown: list[T] = []
         self._shown_for: object = None
         self._read_time = datetime.now(UTC)
         self._error = ui.label().classes("text-negative").props('role="alert"')
@@ -120,7 +118,7 @@ class Live(Generic[_T]):
         # The page may be closed before anybody asks for the error.
         self._task.add_done_callback(lambda task: task.cancelled() or task.exception())
 
-    def _show(self, task: asyncio.Task[_T], inputs: object) -> None:
+    def _show(self, task: asyncio.Task[T], inputs: object) -> None:
         try:
             result = task.result()
         except (QkmsError, ValueError) as error:

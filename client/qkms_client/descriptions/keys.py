@@ -1,12 +1,11 @@
 """Describes a key in words, for the `qkms` command and the console."""
 
 from datetime import datetime, timedelta
-from typing import TypeAlias
 
 from qkms.durations import describe_duration
 from qkms_client.types import Key, KeyDeletion, KeyEncryption, KeyExport, KeyRotation, KeyState, KmipObject
 
-Facts: TypeAlias = dict[str, str | datetime]
+type Facts = dict[str, str | datetime]
 
 _DELETION = {
     KeyDeletion.OPEN: "open: not protected",

@@ -156,7 +156,7 @@ def list_unexported(folder: Path) -> list[str]:
     return sorted(node for node in nodes if calls_file(node) not in anchors.firsts)
 
 
-def _check_mutations(reader: "_ChainReader", anchors: Anchors) -> AuditVerdict:
+def _check_mutations(reader: _ChainReader, anchors: Anchors) -> AuditVerdict:
     ends = [SignedHead("", "", end, b"", b"") for end in anchors.ends]
     wanted = {f"auditAnchors/{a.node_id}/{a.head.length}/{a.head.digest.hex()}" for a in anchors.committed}
     try:
@@ -170,7 +170,7 @@ def _check_mutations(reader: "_ChainReader", anchors: Anchors) -> AuditVerdict:
     return AuditVerdict(MUTATIONS, True, reader.count, len(anchors.committed), 0, "", reader.first)
 
 
-def _check_calls(reader: "_ChainReader", node_id: str, anchors: Anchors, trusted: Collection[str]) -> AuditVerdict:
+def _check_calls(reader: _ChainReader, node_id: str, anchors: Anchors, trusted: Collection[str]) -> AuditVerdict:
     name = f"{CALLS} of {node_id}"
     mine = [each for each in (*anchors.committed, *anchors.heads) if each.node_id == node_id]
     try:

@@ -151,9 +151,8 @@ def _from_der(data: bytes, passphrase: bytes | None) -> bytes:
 
 
 def _load(data: bytes, passphrase: bytes | None) -> bytes:
-    load = load_pem_private_key if is_pem(data) else load_der_private_key
-    if _OF_OPENSSH in data[:64]:
-        load = load_ssh_private_key
+    load_openssl = load_pem_private_key if is_pem(data) else load_der_private_key
+    load = load_ssh_private_key if _OF_OPENSSH in data[:64] else load_openssl
     try:
         # The node checks RSA's numbers.
         key = load(data, passphrase, unsafe_skip_rsa_key_validation=True)

@@ -79,7 +79,7 @@ class _Source:
 
     path: Path
     stamp: Stamp
-    profile: "Profile"
+    profile: Profile
 
 
 @frozen

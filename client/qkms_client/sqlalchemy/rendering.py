@@ -8,13 +8,11 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cache, wraps
-from typing import Any, TypeVar
+from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.ext.compiler import _dispatcher
 from sqlalchemy.sql.elements import _truncated_label
-
-T = TypeVar("T")
 
 _CLAUSES = {
     "_label_select_column": "output",
@@ -35,8 +33,8 @@ class Node:
     kind: str
     element: Any
     dialect: sa.Dialect
-    parent: "Node | None" = None
-    children: list["Node"] = field(default_factory=list)
+    parent: Node | None = None
+    children: list[Node] = field(default_factory=list)
     sql: str = ""
     name: str | None = None
     """Of a column or a label, or the one that the compiler gives to an output, as in `id AS users_id`."""
@@ -46,30 +44,30 @@ class Node:
     """The value of a parameter as SQL, if `render` was given it, and it is a plain string, integer or boolean."""
     memo: dict[object, Any] = field(default_factory=dict)
 
-    def add(self, kind: str, element: Any) -> "Node":
+    def add(self, kind: str, element: Any) -> Node:
         """Appends a child and returns it."""
         self.children.append(child := Node(kind, element, self.dialect, self))
         return child
 
-    def list_children(self, *kinds: str) -> list["Node"]:
+    def list_children(self, *kinds: str) -> list[Node]:
         """Returns the children of these kinds."""
         return [child for child in self.children if child.kind in kinds]
 
-    def walk(self) -> Iterator["Node"]:
+    def walk(self) -> Iterator[Node]:
         """Yields this node and all below it, in the order in which they were rendered."""
         pending = [self]
         while pending:
             yield (node := pending.pop())
             pending += reversed(node.children)
 
-    def list_ancestors(self) -> Iterator["Node"]:
+    def list_ancestors(self) -> Iterator[Node]:
         """Yields the parent, its parent, and so on."""
         node = self
         while node.parent:
             yield (node := node.parent)
 
 
-def memoized(function: Callable[[Node], T]) -> Callable[[Node], T]:
+def memoized[T](function: Callable[[Node], T]) -> Callable[[Node], T]:
     """Computes a function once for each node."""
 
     @wraps(function)

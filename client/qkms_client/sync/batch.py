@@ -2,20 +2,17 @@
 
 # Generated from aio/batch.py by `make sync-client`: edit that file.
 from collections.abc import Iterable
-from typing import TypeVar
 
 from qkms_client.batch import Item
 from qkms_client.errors import QkmsError
 from qkms_client.flows.crypto import batch as flows
 from qkms_client.sync.runner import Runner
 
-T = TypeVar("T")
-
 
 class BatchCalls(Runner):
     """Sends many calls together; each has its own result."""
 
-    def batch(self, items: Iterable[Item[T]], *, timeout: float | None = None) -> list[T | QkmsError]:
+    def batch[T](self, items: Iterable[Item[T]], *, timeout: float | None = None) -> list[T | QkmsError]:
         """Makes any number of calls in as few messages as possible.
 
         Args:

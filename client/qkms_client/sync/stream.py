@@ -71,7 +71,7 @@ class Stream:
         if self._reading is not None:  # otherwise nothing holds the call, and gRPC cancels it
             clean_up(self._call.cancel, self._pid)
 
-    def _read(self) -> "Future[Event]":
+    def _read(self) -> Future[Event]:
         """Reads in a thread that continues if the caller is interrupted, as by `gevent.Timeout`."""
         reading = self._reading
         if reading is None:
@@ -87,7 +87,7 @@ class Stream:
             self._call.cancel()
 
 
-def _read_message(call: Any, reading: "Future[Event]") -> None:
+def _read_message(call: Any, reading: Future[Event]) -> None:
     try:
         message = next(call)
     except StopIteration:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Generator, Hashable
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 import grpc
@@ -64,12 +64,11 @@ class Share:
     """Run the flow that `work` returns for the seconds until `deadline`, or wait while another caller runs it."""
 
     key: Hashable
-    work: Callable[[float], "Dialling[None]"]
+    work: Callable[[float], Dialling[None]]
     deadline: float
 
 
-T = TypeVar("T")
-Dialling: TypeAlias = Generator[Probe | Transmit | Share, Event, T]
+type Dialling[T] = Generator[Probe | Transmit | Share, Event, T]
 """A step that raises NotSent has that as the error of its event."""
 
 

@@ -8,16 +8,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import cache
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from google.protobuf.message import Message
 
 from qkms.v1 import audit_pb2, certificate_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
 from qkms.v1.rpc_table import RPCS
 from qkms_client.consistency import Consistency, at_least
-
-Request = TypeVar("Request", bound=Message)
-Response = TypeVar("Response", bound=Message)
 
 _FILES = (audit_pb2, certificate_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2)
 
@@ -37,7 +34,7 @@ class Freshness(Enum):
 
 
 @dataclass(frozen=True)
-class Method(Generic[Request, Response]):
+class Method[Request: Message, Response: Message]:
     """One gRPC method.
 
     Attributes:
@@ -61,7 +58,9 @@ class Method(Generic[Request, Response]):
         return self.path.rpartition("/")[2]
 
 
-def method_of(request: Request, response: type[Response]) -> Method[Request, Response]:
+def method_of[Request: Message, Response: Message](
+    request: Request, response: type[Response]
+) -> Method[Request, Response]:
     """Returns the method for `request`; `response`: the type of its response."""
     kind: Any = type(request)
     method: Method[Request, Response] = _describe(kind, cast(Any, response))

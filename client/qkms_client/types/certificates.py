@@ -22,7 +22,7 @@ class CertificateSource(IntEnum):
     RENEWED = 4
 
     @classmethod
-    def _missing_(cls, value: object) -> "CertificateSource":
+    def _missing_(cls, value: object) -> CertificateSource:
         return cls.UNSPECIFIED
 
 

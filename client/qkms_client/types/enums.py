@@ -53,7 +53,7 @@ class Grade(_Number):
     def __str__(self) -> str:
         return "QKD+PQC" if self is Grade.QKD_PQC else self.name
 
-    def satisfies(self, required: "Grade") -> bool:
+    def satisfies(self, required: Grade) -> bool:
         """Whether this grade meets `required`. QKD and PQC do not substitute for each other."""
         if required is Grade.UNSPECIFIED or self is required:
             return True

@@ -6,16 +6,14 @@ So it is safe in any thread, after a fork, and in a signal handler.
 """
 
 from dataclasses import FrozenInstanceError, dataclass, field
-from typing import Any, TypeVar, dataclass_transform
-
-T = TypeVar("T")
+from typing import Any, dataclass_transform
 
 _OPTIONS = {"__init__": "init", "__repr__": "repr", "__eq__": "eq", "__hash__": "eq"}
 """The option of `dataclass` that generates each method."""
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def frozen(cls: type[T]) -> type[T]:
+def frozen[T](cls: type[T]) -> type[T]:
     """Like `dataclass(frozen=True)`, for a class without bases that defines none of the generated methods."""
     if cls.__bases__ != (object,) or vars(cls).keys() & {*_OPTIONS, "__setattr__", "__delattr__"}:
         raise TypeError(f"{cls.__name__} needs dataclass(frozen=True)")

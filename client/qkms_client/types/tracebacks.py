@@ -10,13 +10,9 @@ from collections.abc import Callable
 from functools import wraps
 from traceback import walk_tb
 from types import FrameType
-from typing import ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
-def hides_locals(function: Callable[P, T]) -> Callable[P, T]:
+def hides_locals[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Decorates a function so that its exceptions carry no local variables. `checked` does this as well."""
 
     @wraps(function)
@@ -56,7 +52,6 @@ def _is_being_handled(error: BaseException) -> bool:
 def _has_ended(frame: FrameType) -> bool:
     """Whether the frame's function is neither running nor suspended.
 
-    Before Python 3.13, clearing a suspended frame would close its generator or coroutine. No attribute shows that
-    state, but CPython hands a frame to the garbage collector only when its function ends.
+    No attribute shows that, but CPython hands a frame to the garbage collector only when its function ends.
     """
     return gc.is_tracked(frame)

@@ -94,7 +94,7 @@ def _external_principal(namespace: str, name: str) -> str:
 def _describe(chain: Chain) -> PeerCertificate:
     try:
         return chain.described
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise _refused("cannot be read") from None
 
 

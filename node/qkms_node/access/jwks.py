@@ -44,7 +44,7 @@ def read_jwks(text: str | bytes) -> list[Jwk]:
     """
     try:
         document = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise JwksInvalid("is not JSON") from None
     keys = document.get("keys", [document]) if isinstance(document, dict) else None
     if not isinstance(keys, list) or not all(isinstance(each, dict) for each in keys):

@@ -114,7 +114,7 @@ def read_token(text: str, now_ms: int) -> Token:
         raise LoginRefused("malformed", f"it has {len(text)} characters, the limit is {MAX_BYTES}")
     try:
         decoded = jwt.decode_complete(text, options={"verify_signature": False})
-    except (jwt.PyJWTError, ValueError, TypeError):
+    except jwt.PyJWTError, ValueError, TypeError:
         raise LoginRefused(
             "malformed", "it is not a signed JSON Web Token, or needs an extension; check where you read it from"
         ) from None

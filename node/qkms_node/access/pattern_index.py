@@ -3,14 +3,11 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from typing import Generic, TypeVar
 
 from qkms_node.ledger.access.patterns import matches
 
-T = TypeVar("T")
 
-
-class PatternIndex(Generic[T]):
+class PatternIndex[T]:
     """Holds `items` by their `patterns` (`ledger.access.patterns`).
 
     Exact patterns and those that end in their only `*` are looked up; only others are tried one by one.

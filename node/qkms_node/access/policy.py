@@ -35,15 +35,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from functools import cached_property
-from typing import TypeVar
 
 from qkms.access_patterns import ALLOWED_BY_DEFAULT, EXTERNAL, PAIRS, PART_OF, PARTNERS
 from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.ledger.access.ownership import is_owner
 from qkms_node.ledger.access.patterns import allows_key, any_matches, denies_key, may_deny_prefix
 from qkms_node.ledger.command import Ownership
-
-N = TypeVar("N", "Rule", "Grant")
 
 MANAGES_ACCESS = (
     "policies.*",
@@ -372,5 +369,5 @@ def _describe_missing_context(wanted: tuple[str, ...], call: Call) -> str:
     return f"needs {', '.join(missing)} in the encryption context" if missing else ""
 
 
-def _sort_by_name(named: Iterable[N]) -> list[N]:
+def _sort_by_name[N: ("Rule", "Grant")](named: Iterable[N]) -> list[N]:
     return sorted(named, key=lambda each: each.name)

@@ -43,7 +43,7 @@ class TrustedCas:
         except BeingRewritten as rewrite:
             self._stamp = None
             self._fingerprints = _list_fingerprints(rewrite.previous.pem)
-        except (OSError, ValueError, TlsFilesError):
+        except OSError, ValueError, TlsFilesError:
             # try again: the error may be temporary
             self._stamp = None
             self._fingerprints = frozenset()

@@ -4,13 +4,13 @@ import types
 from collections.abc import Coroutine, Generator
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 
 @types.coroutine
-def run_locked(coroutine: Coroutine[Any, Any, T], lock: AbstractContextManager[object]) -> Generator[Any, Any, T]:
+def run_locked[T](
+    coroutine: Coroutine[Any, Any, T], lock: AbstractContextManager[object]
+) -> Generator[Any, Any, T]:
     """Awaits `coroutine`, and holds `lock` from each of its waits to the next."""
     resume = partial(coroutine.send, None)
     while True:

@@ -14,12 +14,9 @@ import inspect
 from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
-from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
+from typing import Any, TypedDict, Unpack, overload
 
 from qkms_node.api.caller import Caller
-
-Request = TypeVar("Request")
-Response = TypeVar("Response")
 
 
 class Audited(Enum):
@@ -34,7 +31,7 @@ class Audited(Enum):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Operation(Generic[Request, Response]):
+class Operation[Request, Response]:
     """A typed handler, and what the pipeline must know about it."""
 
     handler: Callable[[Caller, Any], Any]
@@ -93,10 +90,10 @@ class Handlers:
             yield getattr(self, name)
 
 
-class _Declared(Generic[Request, Response]):
+class _Declared[Request, Response]:
     """Becomes an Operation, bound to its group, when it is first read."""
 
-    def __init__(self, function: Any, declaration: "_Declaration") -> None:
+    def __init__(self, function: Any, declaration: _Declaration) -> None:
         self._function = function
         waits = inspect.iscoroutinefunction(function)
         self._unbound: Operation[Request, Response] = Operation(
@@ -123,11 +120,13 @@ class _Declaration:
     options: _Options
 
     @overload
-    def __call__(
+    def __call__[Request, Response](
         self, function: Callable[[Any, Caller, Request], Coroutine[Any, Any, Response]]
     ) -> _Declared[Request, Response]: ...
     @overload
-    def __call__(self, function: Callable[[Any, Caller, Request], Response]) -> _Declared[Request, Response]: ...
+    def __call__[Request, Response](
+        self, function: Callable[[Any, Caller, Request], Response]
+    ) -> _Declared[Request, Response]: ...
     def __call__(self, function: Any) -> _Declared[Any, Any]:
         return _Declared(function, self)
 
@@ -137,7 +136,7 @@ def read(*actions: str, **options: Unpack[_Options]) -> _Declaration:
     return _Declaration(actions, False, options)
 
 
-def read_each(
+def read_each[Request, Response](
     action: str, **options: Unpack[_Options]
 ) -> Callable[[Callable[[Any, Caller, Sequence[Request]], Iterator[Response]]], _Declared[Request, Response]]:
     """Declares an operation whose handler takes a list of requests of one `kind`, and yields their responses.

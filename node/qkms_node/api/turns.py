@@ -13,11 +13,9 @@ from contextvars import copy_context
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from qkms_node.api.operations import Operation
-
-T = TypeVar("T")
 
 TURN_S = 0.004
 SMALL_BYTES = 4 << 10
@@ -112,7 +110,7 @@ class Turns:
             if not queue.members:
                 del self._queues[account]
 
-    async def parse(self, principal: str, function: Callable[..., T], *arguments: object) -> T:
+    async def parse[T](self, principal: str, function: Callable[..., T], *arguments: object) -> T:
         """Calls a function that parses input, whose cost the peer chooses, when it is the principal's turn."""
         account: Account = principal, "input"
         await self.wait(account)
@@ -123,7 +121,7 @@ class Turns:
             self.charge(account, begun_s)
 
     @types.coroutine
-    def run(
+    def run[T](
         self, account: Account, coroutine: Coroutine[Any, Any, T], *, first: bool = False
     ) -> Generator[Any, None, T]:
         """Awaits a coroutine. Each step, from one suspension to the next, waits for its turn and is charged.

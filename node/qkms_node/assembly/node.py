@@ -29,7 +29,7 @@ ROLE_PERIOD_S = 0.5
 MIN_FLUSH_S = 1.0
 """Time for the backup folder if calls have used up the drain."""
 
-# Cancel again after this time: a library may lose a cancellation, as asyncio.wait_for does in Python 3.11.
+# Cancel again after this time: a library may lose a cancellation.
 CANCEL_AGAIN_S = 0.2
 
 

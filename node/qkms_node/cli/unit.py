@@ -1,6 +1,5 @@
 """Gives a command under `sudo` what systemd gives the installed node: its credentials, its group and its user."""
 
-import ctypes
 import os
 import pwd
 import subprocess
@@ -11,7 +10,6 @@ from qkms.fs import lookup
 from qkms_node.config import layout
 from qkms_node.config.disk_secrets import CREDENTIALS
 
-_CLONE_NEWNS = 0x20000  # os.unshare needs Python 3.12
 _PROGRAMS = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -42,8 +40,10 @@ def load_credentials(unit: str, owner: int) -> None:
     They are in memory, in a mount namespace of this process. So no other process sees them, they vanish with this
     one, and systemd can start the unit meanwhile.
     """
-    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNS):
-        raise OSError(f"cannot create a mount namespace: {os.strerror(ctypes.get_errno())}")
+    try:
+        os.unshare(os.CLONE_NEWNS)  # type: ignore[attr-defined, unused-ignore]  # only Linux has systemd
+    except OSError as error:
+        raise OSError(f"cannot create a mount namespace: {error.strerror}") from None
     _call("mount", "--make-rslave", "/")
     _call("mount", "--types", "ramfs", "--options", "mode=755,X-mount.mkdir", "ramfs", str(CREDENTIALS))
     folder = CREDENTIALS / unit

@@ -91,6 +91,6 @@ def find_started(link: Path) -> Path:
 def _read_own_link(path: Path) -> Path | None:
     try:
         target = path.readlink()
-    except (OSError, ValueError):  # it is no link, or it cannot be read, which the caller then reports
+    except OSError, ValueError:  # it is no link, or it cannot be read, which the caller then reports
         return None
     return path.parent.resolve() / target if lookup.exists(locate_record(path)) else None

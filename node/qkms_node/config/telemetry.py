@@ -109,7 +109,7 @@ def _check_url(where: str, section: TelemetrySection, text: str) -> None:
     try:
         url = httpx.URL(text)
         is_valid = text.startswith(("https://", "http://")) and url.host and 0 < (url.port or 1) <= 65_535
-    except (httpx.InvalidURL, ValueError):
+    except httpx.InvalidURL, ValueError:
         is_valid = False
     if not is_valid:
         raise ConfigError(f"{where}.url: is not https://HOST[:PORT]/PATH")

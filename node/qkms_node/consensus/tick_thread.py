@@ -9,7 +9,6 @@ import queue
 import threading
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from qkms_node.consensus.model.files import lock_data_dir
 from qkms_node.consensus.net.mesh import Mesh
@@ -18,8 +17,6 @@ from qkms_node.consensus.ticker import Ended, Member, Submitted, Ticker
 
 WORKER_STOP_S = 5.0
 WORK_S = PAUSE_S = 0.0005  # the worker alternates between working and sleeping
-
-T = TypeVar("T")
 
 
 class WorkAbandoned(Exception):
@@ -133,7 +130,7 @@ class TickThread(threading.Thread):
         if lock is not None:
             os.close(lock)
 
-    def _in_background(self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
+    def _in_background[T](self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
         def job() -> None:
             result: T | BaseException
             try:

@@ -43,22 +43,22 @@ class ListenerProtocol(asyncio.Protocol):
 class ConnectionOwner(Protocol):
     """What a connection needs from its listener."""
 
-    def schedule_handshake(self, connection: "Connection") -> None:
+    def schedule_handshake(self, connection: Connection) -> None:
         """Calls `connection.continue_handshake`, if there is time for it in this turn of the event loop."""
 
-    def established(self, connection: "Connection") -> None:
+    def established(self, connection: Connection) -> None:
         """Identifies the peer after the handshake, and calls `connection.serve` or closes it."""
 
-    def handshake_failed(self, connection: "Connection", reason: str) -> None:
+    def handshake_failed(self, connection: Connection, reason: str) -> None:
         """Reports a failed handshake."""
 
-    def authenticate(self, connection: "Connection", principal: str) -> bool:
+    def authenticate(self, connection: Connection, principal: str) -> bool:
         """See `Connection.authenticate`."""
 
     def dropped(self, reason: str) -> None:
         """Counts a connection that this node has ended."""
 
-    def closed(self, connection: "Connection") -> None:
+    def closed(self, connection: Connection) -> None:
         """Called once the socket is closed."""
 
 

@@ -1,17 +1,14 @@
 """Decides which connections stay open when there are too many. Pure."""
 
 from collections import Counter, defaultdict
-from typing import Generic, TypeVar
 
 from qkms.access_patterns import EXTERNAL
-
-C = TypeVar("C")
 
 MAX_UNAUTHENTICATED = 1_024
 """Bounds the memory that peers without credentials can hold, however many descriptors there are."""
 
 
-class ConnectionLimit(Generic[C]):
+class ConnectionLimit[C]:
     """Counts the connections of several listeners, up to `limit`.
 
     Unauthenticated connections make room for new ones. Authenticated ones stay, and one principal may have three

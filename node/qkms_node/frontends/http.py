@@ -221,7 +221,7 @@ class HttpConnection(RequestResponseProtocol):
             await self.receive()
         return bytes(chunks.body)
 
-    def _feed_chunks(self, parser: HttpRequestParser, chunks: "_Chunks", limit: int) -> bool:
+    def _feed_chunks(self, parser: HttpRequestParser, chunks: _Chunks, limit: int) -> bool:
         """Parses what has arrived, and returns whether the body is complete.
 
         A chunked body ends with a blank line. The parser is fed up to each, so it sees no next request.

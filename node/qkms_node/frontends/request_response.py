@@ -199,7 +199,7 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
                     await self._await_reader()
                 if not continues:
                     break
-        except (EOFError, TimeoutError):
+        except EOFError, TimeoutError:
             pass  # the peer is gone, or too slow
         except Exception as error:
             log.error("integration.failed", server=type(self).__name__, **fault(error))

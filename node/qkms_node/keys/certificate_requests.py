@@ -44,7 +44,7 @@ def sign_request(algorithm: str, material: VersionSecret, template: x509.Certifi
     padding = PSS(MGF1(SHA256()), PSS.DIGEST_LENGTH) if "_PSS_" in algorithm else None
     try:
         request = template.sign(key, HASHES[algorithm], rsa_padding=padding)  # type: ignore[arg-type]
-    except (ValueError, NotImplementedError):
+    except ValueError, NotImplementedError:
         raise InputRefused("csr", "has a subject or an extension that a request cannot have") from None
     return request.public_bytes(Encoding.PEM).decode()
 

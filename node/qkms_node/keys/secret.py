@@ -9,7 +9,7 @@ gone. The threat model lists what wiping does not reach (copies inside the libra
 
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any, ClassVar, NoReturn, Self, SupportsIndex, TypeVar, cast
+from typing import Any, ClassVar, NoReturn, Self, SupportsIndex, cast
 
 from qkms.crypto.hkdf import Octets
 from qkms.errors import InvalidInput
@@ -19,8 +19,6 @@ from qkms_node.keys.errors import SecretWiped
 SECRET_BYTES = 32
 MAX_MATERIAL_BYTES = 4096
 SALT_BYTES = 16
-
-K = TypeVar("K")
 
 
 class _Buffer(bytearray):
@@ -146,7 +144,7 @@ class VersionSecret(Secret):
         self._loaded: tuple[object, Any] | None = None
         self.salt: VersionSalt | None = None
 
-    def loaded(self, load: Callable[[memoryview], K]) -> K:
+    def loaded[K](self, load: Callable[[memoryview], K]) -> K:
         """The library's key object that `load` makes of the material, kept until `wipe`. Raises SecretWiped."""
         kept = self._loaded
         if kept is None or kept[0] != load:

@@ -1,17 +1,17 @@
 """Finds the rule that applies each type of command."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from qkms_node.ledger.commands import AnyCommand, Outcome
 from qkms_node.ledger.state import State
 
-C = TypeVar("C", bound=AnyCommand)
-
 RULES: dict[type[AnyCommand], Callable[[State, Any], Outcome]] = {}
 
 
-def applies(command: type[C]) -> Callable[[Callable[[State, C], Outcome]], Callable[[State, C], Outcome]]:
+def applies[C: AnyCommand](
+    command: type[C],
+) -> Callable[[Callable[[State, C], Outcome]], Callable[[State, C], Outcome]]:
     """Marks the function that applies commands of this type."""
 
     def register(rule: Callable[[State, C], Outcome]) -> Callable[[State, C], Outcome]:

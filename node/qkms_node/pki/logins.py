@@ -32,7 +32,7 @@ def sign_login(
     serial: int,
 ) -> Issued:
     """Issues a certificate that is good only for clients."""
-    owner = x509.Name(map(x509.NameAttribute, _FIELDS, (MARK, issuer_id, str(generation))))
+    owner = x509.Name(map(x509.NameAttribute, _FIELDS, (MARK, issuer_id, str(generation)), strict=False))
     now = datetime.now(UTC)
     begin = now - min(CLOCK_SLACK, lifetime / 10)
     end = min(now + lifetime, authority.certificate.not_valid_after_utc)

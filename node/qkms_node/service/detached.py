@@ -9,14 +9,10 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
-from typing import ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _Daemons(Executor):
-    def submit(self, work: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, work: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
 
         def run() -> None:
@@ -30,6 +26,6 @@ class _Daemons(Executor):
         return future
 
 
-async def run_detached(work: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
+async def run_detached[**P, T](work: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
     """Like `asyncio.to_thread`, in a daemon thread of its own."""
     return await asyncio.get_running_loop().run_in_executor(_Daemons(), partial(work, *arguments, **named))

@@ -53,6 +53,6 @@ def is_wrong_key(config: Config, key: Path) -> bool:
 def _opens(seal: KeyFileSeal, path: Path) -> bool:
     try:
         seal.open(path.read_bytes())
-    except (FileNotFoundError, SealRejected):
+    except FileNotFoundError, SealRejected:
         return False
     return True

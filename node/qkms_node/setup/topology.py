@@ -111,7 +111,7 @@ def _build_source(topology: TopologyFile, kme: KmeSection, copies: _Copies) -> d
     at = f"kmes[{topology.kmes.index(kme)}]"
     sae_of = {node.id: node.sae for node in topology.nodes}
     given = msgspec.to_builtins(kme)
-    source = {"kme_id": kme.id, "kme_url": kme.url} | {
+    source: dict[str, Any] = {"kme_id": kme.id, "kme_url": kme.url} | {
         n: given[n] for n in (*SOURCE_FIELDS, "timeout_ms") if n in given
     }
     copies.add(at, source, kme.id)

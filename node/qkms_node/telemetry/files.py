@@ -59,6 +59,6 @@ def earliest_expiry(path: Path, *, with_intermediates: bool = True) -> datetime 
         found = map(ssl.PEM_cert_to_DER_cert, _CERTIFICATE.findall(read_pem(read_ca(path)).decode()))
         counted = [der for der in found if with_intermediates or not is_node_intermediate(der)]
         end = min(ssl.cert_time_to_seconds(describe_certificate(der)["notAfter"]) for der in counted)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return datetime.fromtimestamp(end, UTC)

@@ -47,11 +47,13 @@ def format_long_table(headings: Sequence[str], rows: Iterable[Sequence[str]]) ->
     widths = [0] * len(headings)
     with SpooledTemporaryFile(_SPOOLED_BYTES, "w+", encoding="utf-8", newline="\n") as waiting:
         for cells in chain([headings], rows):
-            widths = list(map(max, widths, map(len, cells)))
+            widths = list(map(max, widths, map(len, cells), strict=False))
             waiting.write("\t".join(cells) + "\n")
         waiting.seek(0)
         while part := list(islice(waiting, 100)):
-            yield "\n".join("  ".join(map(str.ljust, line[:-1].split("\t"), widths)).rstrip() for line in part)
+            yield "\n".join(
+                "  ".join(map(str.ljust, line[:-1].split("\t"), widths, strict=False)).rstrip() for line in part
+            )
 
 
 def list_omitted(lines: Sequence[Sequence[str]], optional: Sequence[str]) -> list[str]:
@@ -79,7 +81,7 @@ def measure_terminal() -> int:
     """Returns the current width of the terminal at stdout."""
     try:
         return max(os.get_terminal_size(sys.stdout.fileno()).columns or DEFAULT_WIDTH, MIN_WIDTH)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return DEFAULT_WIDTH
 
 
@@ -91,7 +93,7 @@ def is_terminal() -> bool:
 def align(lines: Sequence[Sequence[str]]) -> str:
     """One line per row, however wide."""
     widths = measure_columns(lines)
-    return "\n".join("  ".join(map(_pad, line, widths)).rstrip() for line in lines)
+    return "\n".join("  ".join(map(_pad, line, widths, strict=False)).rstrip() for line in lines)
 
 
 def measure_columns(lines: Sequence[Sequence[str]]) -> list[int]:

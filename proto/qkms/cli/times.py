@@ -38,7 +38,7 @@ class TimeType(click.ParamType):  # type: ignore[type-arg]  # not generic before
         try:
             given = datetime.fromisoformat(text)
             time = given.astimezone(UTC) if given.tzinfo else given.replace(tzinfo=UTC)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise click.BadParameter(f"{value!r} is not a time like 2026-01-31T12:00:00Z", ctx, param) from None
         if is_utc and given.utcoffset():
             raise click.BadParameter(f"{value!r} names two zones; leave one out", ctx, param)
@@ -59,6 +59,6 @@ def _read_as_local(given: datetime) -> datetime | None:
     """
     try:
         local = given.astimezone()
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None
     return local if local.utcoffset() else None

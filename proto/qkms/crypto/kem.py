@@ -64,12 +64,12 @@ class HybridPrivateKey(Redacted):
         )
 
     @classmethod
-    def generate(cls) -> "HybridPrivateKey":
+    def generate(cls) -> HybridPrivateKey:
         """Generates a new key pair for each algorithm."""
         return cls(MLKEM768PrivateKey.generate(), X25519PrivateKey.generate())
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> "HybridPrivateKey":
+    def from_bytes(cls, data: bytes) -> HybridPrivateKey:
         """The inverse of `to_bytes`. Raises KemRejected."""
         _require_size("private key", data, MLKEM_SEED_BYTES + X25519_BYTES)
         return cls(

@@ -55,7 +55,7 @@ class Argon2Parameters:
         )
 
     @classmethod
-    def decode(cls, data: bytes) -> "Argon2Parameters":
+    def decode(cls, data: bytes) -> Argon2Parameters:
         """The inverse of `encode`. Raises InvalidInput."""
         if len(data) != ENCODED_BYTES:
             raise InvalidInput(f"Argon2id parameters must have {ENCODED_BYTES} bytes, not {len(data)}")

@@ -95,14 +95,14 @@ class WrappingPrivateKey(Redacted):
             self.public = key.public_key().public_bytes_raw()
 
     @classmethod
-    def generate(cls, method: Method) -> "WrappingPrivateKey":
+    def generate(cls, method: Method) -> WrappingPrivateKey:
         """Generates a new key pair: ML-KEM-768, or RSA, which takes a second."""
         if method is Method.MLKEM768_AES_KWP:
             return cls(method, MLKEM768PrivateKey.generate())
         return cls(method, rsa.generate_private_key(public_exponent=65537, key_size=RSA_BITS[method]))
 
     @classmethod
-    def from_bytes(cls, method: Method, data: bytes) -> "WrappingPrivateKey":
+    def from_bytes(cls, method: Method, data: bytes) -> WrappingPrivateKey:
         """The inverse of `to_bytes`, for trusted input only: skips the check of RSA numbers, which would take a
         tenth of a second. Raises WrappingRejected."""
         try:
@@ -134,7 +134,7 @@ class WrappingPrivateKey(Redacted):
             ciphertext, encrypted = wrapped[:MLKEM_CIPHERTEXT_BYTES], wrapped[MLKEM_CIPHERTEXT_BYTES:]
             shared = self._key.decapsulate(ciphertext)
             return aes_key_unwrap_with_padding(_kwp_key(shared, purpose, self.public, ciphertext), encrypted)
-        except (ValueError, InvalidUnwrap):
+        except ValueError, InvalidUnwrap:
             raise WrappingRejected(
                 "the material cannot be unwrapped: it was wrapped to another key or purpose, or was altered"
             ) from None

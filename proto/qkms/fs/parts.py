@@ -28,7 +28,7 @@ class Part(NamedTuple):
         """How many numbers it has."""
         return self.last - self.first + 1
 
-    def covers(self, other: "Part") -> bool:
+    def covers(self, other: Part) -> bool:
         """Whether another part of the same log adds nothing to this one."""
         return self.first <= other.first and other.last <= self.last and self != other
 

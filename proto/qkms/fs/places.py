@@ -63,7 +63,7 @@ def read_last_record(path: Path, *fields: str) -> list[int]:
     try:
         record = fields_of(line)
         return [int(record[field]) for field in fields]
-    except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+    except ValueError, KeyError, TypeError, OverflowError, RecursionError:
         return [0] * len(fields)
 
 

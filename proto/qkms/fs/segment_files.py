@@ -88,7 +88,7 @@ def list_paths(folder: Path, *fields: object) -> list[Path]:
     prefix = "".join(f"{each}@" for each in fields)
     try:
         return sorted(path for path in folder.iterdir() if path.name.startswith(prefix) and path.suffix == SUFFIX)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 
@@ -101,7 +101,7 @@ def read_segment(path: Path) -> Segment | None:
         try:
             encoded, preamble = segment.read_preamble(start)
             header = pb.BackupHeader.FromString(encoded)
-        except (BackupRejected, DecodeError):
+        except BackupRejected, DecodeError:
             if _read_last(file) is None:
                 return None
             raise BackupRejected("its header is damaged") from None

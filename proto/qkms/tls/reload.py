@@ -5,18 +5,15 @@ import time
 from collections.abc import Callable, Sequence
 from math import inf
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from qkms.fs.atomic import stamp
 from qkms.tls import TlsFilesError
-
-T = TypeVar("T")
 
 RETRY_S = 0.4
 """How soon unusable files are read again although they have not changed: the error may be transient."""
 
 
-class Reloader(Generic[T]):
+class Reloader[T]:
     """Holds what `build` makes from the files at `paths`. Any thread may use it.
 
     While `build` raises `error`, as in the middle of a renewal, the previous value stays, and `on_unusable`

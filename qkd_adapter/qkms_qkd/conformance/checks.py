@@ -68,5 +68,5 @@ def from_base64(text: str, name: str) -> bytes:
     """Decodes base64."""
     try:
         return base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise DeviationError(f"{name} is not base64") from None

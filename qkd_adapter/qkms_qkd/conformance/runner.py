@@ -54,7 +54,7 @@ class Case:
 
     clause: str
     requirement: str
-    check: Callable[["Harness"], Awaitable[None]]
+    check: Callable[[Harness], Awaitable[None]]
     advisory: bool = False
 
 

@@ -62,7 +62,7 @@ def read_keys(kme: str, response: HttpResponse, size_bits: int) -> list[QkdKey]:
         check_key_id(kme, key_id)
         try:
             key = base64.b64decode(item.key, validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise LinkError(kme, "KME_BAD_ANSWER", f"key {key_id} is not valid base64") from None
         if len(key) * 8 != size_bits:
             raise LinkError(

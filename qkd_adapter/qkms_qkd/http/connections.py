@@ -14,7 +14,7 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from http.cookiejar import CookieJar
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
@@ -24,8 +24,7 @@ MAX_AGE_S = 60.0
 SAFE_IDLE_S = 0.5
 MAX_CONNECTIONS = 100
 
-T = TypeVar("T")
-Exchange = Callable[[httpx.AsyncClient, dict[str, Any]], Awaitable[T]]
+type Exchange[T] = Callable[[httpx.AsyncClient, dict[str, Any]], Awaitable[T]]
 """Sends one request with the given client and `extensions`, and reads its response."""
 
 
@@ -52,14 +51,14 @@ class Connections:
         self._idle: list[_Connection] = []  # the one that was used last is at the end
         self.is_closed = False
 
-    async def send(self, exchange: Exchange[T], *, is_poll: bool) -> T:
+    async def send[T](self, exchange: Exchange[T], *, is_poll: bool) -> T:
         """Runs `exchange` on a suitable connection. Raises its errors, and TimeoutError."""
         async with asyncio.timeout(self._timeout_s) as limit, self._slots:
             await self._close_stale(MAX_AGE_S if is_poll else SAFE_IDLE_S)
             if self._idle:
                 try:
                     return await self._use(self._idle.pop(), exchange, limit)
-                except (httpx.ReadError, httpx.WriteError, httpx.RemoteProtocolError, OSError):
+                except httpx.ReadError, httpx.WriteError, httpx.RemoteProtocolError, OSError:
                     if not is_poll:
                         raise
             return await self._use(self._open(), exchange, limit)
@@ -94,7 +93,7 @@ class Connections:
         self._all.add(connection)
         return connection
 
-    async def _use(self, connection: _Connection, exchange: Exchange[T], limit: asyncio.Timeout) -> T:
+    async def _use[T](self, connection: _Connection, exchange: Exchange[T], limit: asyncio.Timeout) -> T:
         def restart_limit() -> None:
             if not limit.expired():
                 limit.reschedule(asyncio.get_running_loop().time() + self._timeout_s)

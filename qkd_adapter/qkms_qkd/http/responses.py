@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -53,16 +53,13 @@ class HttpResponse:
         return f"HttpResponse(status={self.status}, body=<{len(self.body)} bytes redacted>)"
 
 
-_Struct = TypeVar("_Struct", bound=msgspec.Struct)
-
-
-def decode_response(
+def decode_response[Struct: msgspec.Struct](
     kme: str,
     response: HttpResponse,
-    struct: type[_Struct],
+    struct: type[Struct],
     standard: str,
     bare: Mapping[int, LinkErrorCode] = _NONE,
-) -> _Struct:
+) -> Struct:
     """Decodes a 200 response; `standard` names its format in errors. `bare`: see `refusal`. Raises LinkError."""
     if response.status != 200:
         raise refusal(kme, response, bare)

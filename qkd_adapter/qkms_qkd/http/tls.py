@@ -65,7 +65,7 @@ def read_ca(path: Path) -> PemSource:
     """
     try:
         return PemText(x509.load_der_x509_certificate(read_file(Path(path))).public_bytes(Encoding.PEM))
-    except (OSError, ValueError, x509.InvalidVersion):
+    except OSError, ValueError, x509.InvalidVersion:
         return path
 
 

@@ -73,7 +73,7 @@ class Kme:
 
 def _build_relaying(
     settings: Settings, forwarder: Forwarder, shares: ShareStore, worker: Worker
-) -> "Relaying | None":
+) -> Relaying | None:
     if settings.network is None:
         return None
     # Imports networkx, which takes as long as all other imports together.

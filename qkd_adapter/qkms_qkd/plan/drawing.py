@@ -31,7 +31,7 @@ def draw(result: Result, path: str) -> None:
     save(figure, path)
 
 
-def _draw_map(axes: "Axes", result: Result) -> None:
+def _draw_map(axes: Axes, result: Result) -> None:
     positions = _positions(result)
     widest = max((one.low_bps for one in result.links), default=0.0) or 1.0
     for one in result.links:
@@ -64,7 +64,7 @@ def _positions(result: Result) -> dict[str, tuple[float, float]]:
     return {name: (float(x), float(y)) for name, (x, y) in found.items()}
 
 
-def _draw_rates(axes: "Axes", result: Result) -> None:
+def _draw_rates(axes: Axes, result: Result) -> None:
     furthest = max(600.0, *(1.2 * one.link.km for one in result.links if one.link.km < 2_000), 0.0)
     distances = [furthest * step / 300 for step in range(1, 301)]
     used = {(one.link.device, one.link.repeaters) for one in result.links}
@@ -98,7 +98,7 @@ def _draw_rates(axes: "Axes", result: Result) -> None:
     )
 
 
-def _draw_trials(axes: "Axes", result: Result) -> None:
+def _draw_trials(axes: Axes, result: Result) -> None:
     trials = dict.fromkeys(one.trial for one in result.comparisons)
     for marker, trial in zip(cycle("*Xv"), trials, strict=False):
         loss = f", {trial.db:g} dB" if trial.db is not None else ""

@@ -12,16 +12,12 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 
 from qkms_qkd.link import QkdKey
 from qkms_qkd.prefetch.rows import KeyRows, LinkId
 from qkms_qkd.storage import WrappingKey
 
 DATABASE_NAME = "prefetch.sqlite"
-
-_Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result")
 
 
 class PrefetchError(Exception):
@@ -82,9 +78,9 @@ class PrefetchStore:
             self._closed = True
             self._thread.shutdown()
 
-    async def _run(
-        self, method: Callable[_Arguments, _Result], *arguments: _Arguments.args, **named: _Arguments.kwargs
-    ) -> _Result:
+    async def _run[**Arguments, Result](
+        self, method: Callable[Arguments, Result], *arguments: Arguments.args, **named: Arguments.kwargs
+    ) -> Result:
         loop = asyncio.get_running_loop()
         if self._closed:
             raise PrefetchError(f"{self._path}: the node is stopping")

@@ -2,13 +2,10 @@
 
 import json
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 
 from qkms_qkd.serving.supply import RefusedError
-
-_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
 
 class MalformedBody(Exception):
@@ -17,13 +14,13 @@ class MalformedBody(Exception):
     code = "BODY_UNREADABLE"
 
 
-def decode_body(body: bytes, struct: type[_Struct]) -> _Struct:
+def decode_body[Struct: msgspec.Struct](body: bytes, struct: type[Struct]) -> Struct:
     """Decodes a JSON body. Raises MalformedBody."""
     try:
         return msgspec.json.decode(body, type=struct)
     except msgspec.ValidationError as error:
         raise MalformedBody(f"does not fit the data format: {error}") from None
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         raise MalformedBody("body is not JSON") from None
 
 
@@ -36,7 +33,7 @@ def refuse_repeated_fields(body: bytes) -> None:
 
     try:
         json.loads(body, object_pairs_hook=check, parse_int=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise MalformedBody("body is not JSON") from None
 
 

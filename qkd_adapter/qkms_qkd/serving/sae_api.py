@@ -7,7 +7,6 @@ extensions, and on the number of additional slave SAEs.
 
 import base64
 import uuid
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -36,7 +35,6 @@ from qkms_qkd.serving.supply import (
 
 log = structlog.get_logger(__name__)
 
-_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 _OPTIONAL = "may be ignored by the standard, and has no effect"
 
 
@@ -152,7 +150,7 @@ def _key_ids_from_query(request: Request) -> KeyIds:
     return KeyIds([KeyId(query["key_ID"])], key_size=read_integer(query, "key_size"))
 
 
-def _from_body(request: Request, struct: type[_Struct], if_empty: bytes = b"") -> _Struct:
+def _from_body[Struct: msgspec.Struct](request: Request, struct: type[Struct], if_empty: bytes = b"") -> Struct:
     try:
         refuse_repeated_fields(request.body or if_empty)
         return decode_body(request.body or if_empty, struct)

@@ -101,7 +101,7 @@ async def plain_errors(request: web.Request, handler: _Respond) -> web.StreamRes
         return refusal(400, "the request body is too large")
     except web.HTTPException as error:
         return refusal(error.status, error.reason)
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         return refusal(400, "the request body did not arrive in time")
     except Exception as error:
         incident = uuid.uuid4().hex

@@ -3,8 +3,7 @@
 In SKIP a system is a key provider. `peer_name` is the system id of the peer's key provider, by default the peer's
 SAE id, because some KMEs name encryptors instead. SKIP cannot request several keys at once, so `draw` and
 `collect` send one request after another. If one fails, the keys before it are lost, as after any lost response.
-Not supported: TLS-PSK, which Python's ssl offers only from 3.13 on (certificates serve instead), and /entropy,
-which the node does not need.
+Not supported: TLS-PSK (certificates serve instead), and /entropy, which the node does not need.
 """
 
 from collections.abc import Sequence

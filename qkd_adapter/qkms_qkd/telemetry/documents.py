@@ -103,5 +103,5 @@ def _parse_selector(selector: str) -> Sample:
 def _parse(text: str) -> list[Sample]:
     try:
         return [sample for family in text_string_to_metric_families(text) for sample in family.samples]
-    except (ValueError, LookupError, OverflowError):
+    except ValueError, LookupError, OverflowError:
         raise TelemetryError("the metric is not in Prometheus' text format") from None

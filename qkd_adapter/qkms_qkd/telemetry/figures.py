@@ -73,7 +73,7 @@ def _read_number(selector: str, value: Scalar) -> float:
     """Reads a non-negative number, also from a string, which is how RESTCONF and Prometheus' query API send it."""
     try:
         number = math.nan if isinstance(value, bool) else float(value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         number = math.nan
     # Devices send -1 or NaN while they measure nothing.
     if not 0 <= number < 1e18:

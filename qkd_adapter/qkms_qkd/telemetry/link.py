@@ -61,7 +61,7 @@ class TelemetryLink:
         fetching = asyncio.gather(*map(_fetch, self._clients))
         try:
             status = await self._link.status()
-        except (LinkError, asyncio.CancelledError):
+        except LinkError, asyncio.CancelledError:
             fetching.cancel()
             await asyncio.gather(fetching, return_exceptions=True)
             raise

@@ -58,7 +58,7 @@ def is_topology(text: bytes) -> bool:
     """Whether TOML text is meant as a topology file, and not as a plan or a network of KMEs."""
     try:
         return not {"nodes", "kmes"}.isdisjoint(tomllib.loads(text.decode()))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

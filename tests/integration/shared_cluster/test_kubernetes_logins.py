@@ -85,7 +85,7 @@ def test_a_pod_needs_only_variables_and_bad_tokens_are_refused(healthy, api, new
 
     def sign(**changes):
         """The API server issues no token for less than ten minutes."""
-        return jwt.encode(claims | changes, api.signing_key, "RS256", header)
+        return jwt.encode(claims | changes, jwt.Key.load(api.signing_key, "RS256"), headers=header)
 
     with registered(healthy, api, "--jwks", tmp_path / "jwks.json"):
         assert json.loads(run("login", "--json", variables=variables))["principal"] == PRINCIPAL

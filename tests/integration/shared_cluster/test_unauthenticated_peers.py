@@ -95,7 +95,7 @@ def bytes_given(port: int, caller: Caller) -> bytes:
         ):
             connection.sendall(b"GET /api/v1/keys/node-2/status HTTP/1.1\r\nHost: localhost\r\n\r\n")
             return connection.recv(65536)
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return b""
 
 
@@ -169,7 +169,7 @@ def raft_answer(world: World, member: Material) -> bytes:
         connection.sendall(frame(Hello(CLUSTER_ID, "node-2", "node-1")))
         try:
             return connection.recv(65536)
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return b""
 
 

@@ -146,7 +146,7 @@ def main(words, old, new):
         f"old: {old}, new: {new or 'the checkout'}. Completed/all calls and their mean time in the first turn:"
     )
     for cells in table:
-        click.echo("  ".join(map(str.ljust, cells, widths)).rstrip())
+        click.echo("  ".join(map(str.ljust, cells, widths, strict=False)).rstrip())
     failures = sum(failed for _, failed in rows)
     report(f"{failures} of {len(rows)} rows failed")
     if failures:

@@ -27,7 +27,7 @@ class Quantum:
         self.drawn: list[str] = []
         self.stored: dict[tuple[str, str, str], bytes] = {}
 
-    def at(self, me: str) -> "Ends":
+    def at(self, me: str) -> Ends:
         return Ends(self, me)
 
 
@@ -64,7 +64,7 @@ class KeyedMesh(Recorder):
     """A mesh and its reports."""
 
     def __init__(
-        self, me: str, world: "MeshPair", keys: Ends | None, encryption: LinkEncryption, limits: Limits | None
+        self, me: str, world: MeshPair, keys: Ends | None, encryption: LinkEncryption, limits: Limits | None
     ) -> None:
         self.reports: list[tuple[str, dict[str, Any]]] = []
         tls = world.authority.node(me)

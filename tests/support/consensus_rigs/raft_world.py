@@ -10,7 +10,7 @@ import shutil
 from collections import deque
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from consensus_rigs.world_parts import TINY, Call, History, Machine, SimulatedMember
 from qkms_node.consensus.journal.journal import DurableJournal
@@ -23,7 +23,6 @@ from qkms_node.consensus.raft.reads import Waiter
 from qkms_node.consensus.raft.snapshots import Pause
 from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
 
-T = TypeVar("T")
 MakeWorld = Callable[..., "RaftWorld"]
 
 
@@ -61,7 +60,7 @@ class RaftWorld:
         node = self.nodes[name]
         node.machine = Machine(self.history)
 
-        def background(work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
+        def background[T](work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
             result = work(lambda: None)
             node.background.append((self.now + self.rng.random() * 0.1, lambda: done(result)))
 

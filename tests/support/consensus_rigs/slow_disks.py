@@ -70,7 +70,7 @@ def measure(run, sync_ms, nodes, seconds):
         while (begun := time.monotonic()) < end:
             try:
                 write()
-            except (QkmsError, httpx.HTTPError):
+            except QkmsError, httpx.HTTPError:
                 failed += 1
             times.append(time.monotonic() - begun)
         return f"{read_term() - term} | {failed} of {len(times)} | {median(times):.2f} s"

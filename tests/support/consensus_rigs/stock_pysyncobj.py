@@ -96,7 +96,7 @@ def _files_on_disks_of(world: World) -> Iterator[None]:
 
 
 class _Transport(Transport):  # type: ignore[misc]  # the library is untyped
-    def __init__(self, owner: "StockNode") -> None:
+    def __init__(self, owner: StockNode) -> None:
         super().__init__(None, None, [])
         self._owner = owner
 
@@ -111,7 +111,7 @@ class _Transport(Transport):  # type: ignore[misc]  # the library is untyped
 class _Engine(SyncObj):  # type: ignore[misc]  # the library is untyped
     """The library; its dumps contain `effects` and `state_digest`."""
 
-    def __init__(self, owner: "StockNode", peers: list[str], configuration: SyncObjConf) -> None:
+    def __init__(self, owner: StockNode, peers: list[str], configuration: SyncObjConf) -> None:
         self._owner = owner
         transport = _Transport(owner)
         super().__init__(

@@ -69,7 +69,8 @@ class Issuer:
 
     def token(self, header=None, **changes):
         header = {name: value for name, value in ({"kid": self.key_id} | (header or {})).items() if value}
-        return jwt.api_jws.encode(json.dumps(self.claims(**changes)).encode(), self.key, self.algorithm, header)
+        key = jwt.Key.load(self.key, self.algorithm)
+        return jwt.api_jws.encode(json.dumps(self.claims(**changes)).encode(), key, headers=header)
 
 
 class IssuerServer:

@@ -295,7 +295,7 @@ async def log_in_with_a_jwt(walk):
         {"iss": "https://other"},
     )
     fault = walk.pick(faults) if walk.chance(0.4) else {}
-    call = walk.vault(None, "auth/jwt/login", jwt=jwt.encode(claims | fault, PLATFORM, "EdDSA"))
+    call = walk.vault(None, "auth/jwt/login", jwt=jwt.encode(claims | fault, jwt.Key.load(PLATFORM, "EdDSA")))
     made = await walk.expect(call, "LOGIN_REFUSED" if fault or walk.logins is None else "")
     fields = {"source": walk.logins, "last_ms": walk.now_ms + LOGIN_MS}
     add_token(walk, made["client_token"], f"tokens/{made['accessor']}", POD, LOGIN_MS, **fields)

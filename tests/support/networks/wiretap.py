@@ -37,7 +37,7 @@ class Wiretap:
         self.recordings: list[Recording] = []
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
 
-    def __enter__(self) -> "Wiretap":
+    def __enter__(self) -> Wiretap:
         threading.Thread(target=self._accept, daemon=True).start()
         return self
 

@@ -101,7 +101,7 @@ class LocalNode:
 async def create_key(
     channel: grpc.aio.Channel,
     key_id: str,
-    algorithm: "key_pb2.KeyAlgorithm.ValueType" = key_pb2.AES_256_GCM,
+    algorithm: key_pb2.KeyAlgorithm.ValueType = key_pb2.AES_256_GCM,
     **settings: object,
 ) -> None:
     """Creates a key as soon as the node has a root."""

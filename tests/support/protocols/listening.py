@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -68,8 +68,7 @@ async def listening(
         yield served
     finally:
         for writer in served.writers:
-            with suppress(AttributeError):  # Python 3.11.2 cannot abort a TLS transport that was closed twice.
-                writer.transport.abort()
+            writer.transport.abort()
         await listener.stop(1.0)
         await asyncio.sleep(0)
 

@@ -28,7 +28,7 @@ class Fibre:
         self.untold: set[str] = set()
         self.qber: float | None = 0.033
 
-    def link(self, local: str, peer: str) -> "FibreLink":
+    def link(self, local: str, peer: str) -> FibreLink:
         return FibreLink(self, local, peer)
 
 

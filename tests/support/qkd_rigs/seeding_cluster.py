@@ -52,7 +52,7 @@ NODES = ("node-1", "node-2", "node-3")
 class SeedingSite:
     """One node's voter and seeder, using the shared ledger."""
 
-    def __init__(self, cluster: "SeedingCluster", node_id: str) -> None:
+    def __init__(self, cluster: SeedingCluster, node_id: str) -> None:
         config = cluster.config(node_id)
         links = {n: cluster.fibre.link(node_id, n) for n in NODES if n != node_id}
         factory = SealFactory(config.seal, "test", node_id)

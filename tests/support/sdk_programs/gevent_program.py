@@ -188,7 +188,7 @@ for check in (
 kms.close()
 wait_until(lambda: not relayed)
 acceptor.kill()
-if sys.argv[2] != "late" or sys.version_info < (3, 13):  # later, gevent's fork hook fails on any unpatched thread
+if sys.argv[2] != "late":  # gevent's fork hook fails on any unpatched thread
     check_fork()
 gevent.spawn(list, earlier.watch_keys())
 gevent.sleep(0.05)

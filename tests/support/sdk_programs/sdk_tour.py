@@ -91,7 +91,7 @@ def import_everything():
         for name in list_library_names(path):
             try:
                 pkgutil.resolve_name(name)
-            except (ImportError, AttributeError):
+            except ImportError, AttributeError:
                 missing.append(f"{module} uses {name}")
     assert not missing, missing
     request = key_pb2.CreateKeyRequest(key_id="a", labels={"b": "c"})
@@ -209,7 +209,7 @@ def sign_with_key_objects():
             certificate = builder.sign(private, None if alg == "EdDSA" else SHA256())
             certificate.verify_directly_issued_by(certificate)
             token = JwtSigner(kms, key).encode({"sub": "a"})
-            assert jwt.decode(token, private.public_key(), algorithms=[alg]) == {"sub": "a"}
+            assert jwt.decode(token, jwt.Key.load(private.public_key(), alg)) == {"sub": "a"}
 
 
 def encrypt_a_column():

@@ -87,7 +87,7 @@ class End:
     def _run(self) -> None:
         self.in_step = self.agent.run()
 
-    def __enter__(self) -> "End":
+    def __enter__(self) -> End:
         self._thread.start()
         return self
 

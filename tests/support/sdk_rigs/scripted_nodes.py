@@ -10,7 +10,6 @@ same ways.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 import grpc
 import grpc.aio
@@ -24,9 +23,9 @@ from qkms.v1 import cluster_pb2, common_pb2
 from qkms_client import Profile
 from qkms_dev.cluster.waits import patient
 
-Script: TypeAlias = Callable[[Message, int], Message]
-StreamScript: TypeAlias = Callable[[Message, int], AsyncIterator[Message]]
-Context: TypeAlias = "grpc.aio.ServicerContext[Message, Message]"
+type Script = Callable[[Message, int], Message]
+type StreamScript = Callable[[Message, int], AsyncIterator[Message]]
+type Context = "grpc.aio.ServicerContext[Message, Message]"
 
 
 @dataclass
@@ -85,7 +84,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
         """The requests that arrived for `Service/Method`."""
         return [request for path, request in self.calls if path == f"/qkms.v1.{method}"]
 
-    def service(self, details: grpc.HandlerCallDetails) -> "grpc.RpcMethodHandler[Message, Message] | None":
+    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Message, Message] | None:
         """The handler of a method, or None (UNIMPLEMENTED) without a script.
 
         The SDK calls ListEndpoints by itself, so without a script that is denied, as a policy may do.

@@ -87,7 +87,7 @@ async def _creating_vault_keys(vault: Vault) -> AsyncIterator[Call]:
             try:
                 async with next(sessions).post(f"/v1/transit/keys/k{uuid4().hex}", ssl=context) as response:
                     await response.read()
-            except (TimeoutError, aiohttp.ClientError):
+            except TimeoutError, aiohttp.ClientError:
                 return Outcome.UNKNOWN
             return Outcome.OK if response.ok else Outcome.REFUSED
 

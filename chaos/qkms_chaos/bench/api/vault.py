@@ -66,7 +66,7 @@ class Vault:
             command = [str(program), "server", "-config", str(config)]
             self._servers[address] = Process(program.name, command, home / "server.log", OFFLINE)
 
-    def __enter__(self) -> "Vault":
+    def __enter__(self) -> Vault:
         try:
             for server in self._servers.values():
                 server.start()

@@ -103,7 +103,7 @@ async def stay_connected(channel: Channel) -> None:
     try:
         while True:
             await _read_frame(channel)
-    except (OSError, EOFError):
+    except OSError, EOFError:
         channel.close()
 
 

@@ -75,7 +75,7 @@ class PodIssuer(HTTPServer):
         bound = {kind: {"name": name, "uid": str(uuid4())} for kind, name in names.items()}
         claims = {"iss": self._url, "aud": [AUDIENCE], "sub": SUBJECT, "jti": str(uuid4())}
         rest = {"iat": now, "nbf": now, "exp": now + 7_200, "kubernetes.io": {"namespace": "shop", **bound}}
-        return jwt.encode(claims | rest, self._key, "RS256", {"kid": "1"})
+        return jwt.encode(claims | rest, jwt.Key.load(self._key, "RS256"), headers={"kid": "1"})
 
 
 class _Keys(BaseHTTPRequestHandler):

@@ -13,7 +13,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from multiprocessing.connection import Connection as Pipe
-from typing import TypeVar
 
 import uvloop
 from cryptography import x509
@@ -38,7 +37,6 @@ for a node."""
 AGENT_TIMEOUT_S = 60.0
 AGENT_BACK_OFF_S = (1.0, 300.0)
 
-T = TypeVar("T")
 _RANDOM = random.SystemRandom()
 
 
@@ -149,7 +147,7 @@ class _Pods:
             await asyncio.sleep(wait_s * _RANDOM.uniform(0.75, 1))
             wait_s = min(2 * wait_s, longest_s)
 
-    async def _try(
+    async def _try[T](
         self,
         step: str,
         address: str,

@@ -41,7 +41,7 @@ def _parse_share(_: click.Context, __: click.Parameter, text: str | None) -> flo
         return None
     try:
         share = float(Fraction(text))
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise click.BadParameter(f"{text!r} is not a number such as 1/16 or 0.1") from None
     if not MIN_SHARE <= share <= 1:
         raise click.BadParameter(f"{text!r} must be between 1/{1 / MIN_SHARE:.0f} and 1")

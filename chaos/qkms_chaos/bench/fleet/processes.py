@@ -34,7 +34,7 @@ class Fleet:
         """Waits for a message from each process."""
         try:
             return [pipe.recv() for pipe in self.pipes.values()]
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             raise ProcessDied("a process of the services has ended; it may have run out of memory") from None
 
     def _send(self, message: object) -> None:

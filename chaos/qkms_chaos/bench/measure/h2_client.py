@@ -19,7 +19,7 @@ WIDEN_AFTER = 1 << 20
 class Link(asyncio.Protocol):
     """A connection. Calls `ended` with the success of each call, and `lost` when it is closed."""
 
-    def __init__(self, ended: Callable[["Link", bool], None], lost: Callable[[], None]) -> None:
+    def __init__(self, ended: Callable[[Link, bool], None], lost: Callable[[], None]) -> None:
         self._ended = ended
         self._lost = lost
         self.body_bytes = 0

@@ -62,7 +62,7 @@ def post(address: str, token: str, path: str, body: object) -> Request:
 class Http1Link(asyncio.Protocol):
     """Like `h2_client.Link`, for HTTP/1.1."""
 
-    def __init__(self, ended: Callable[["Http1Link", bool], None]) -> None:
+    def __init__(self, ended: Callable[[Http1Link, bool], None]) -> None:
         self.body_bytes = 0
         self._ended = ended
         self._parser = httptools.HttpResponseParser(self)
@@ -91,7 +91,7 @@ class Http1Link(asyncio.Protocol):
 class _Caller(asyncio.Protocol):
     """A TLS connection that sends its next request when a response has arrived. Also the transport of its link."""
 
-    def __init__(self, run: "_Run", requests: Iterator[Request]) -> None:
+    def __init__(self, run: _Run, requests: Iterator[Request]) -> None:
         self._run = run
         self._requests = requests
         endpoint = run.endpoint

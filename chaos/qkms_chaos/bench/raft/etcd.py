@@ -68,7 +68,7 @@ class Etcd:
         self._body.write_bytes(h2load.grpc_frame(message))
         self._leader = ""
 
-    def __enter__(self) -> "Etcd":
+    def __enter__(self) -> Etcd:
         try:
             for node in self._nodes:
                 node.start()

@@ -147,7 +147,7 @@ class Members:
             }
             (folder / f"{name}.json").write_text(json.dumps(settings))
 
-    def __enter__(self) -> "Members":
+    def __enter__(self) -> Members:
         try:
             for member in self.all:
                 member.start()
@@ -193,7 +193,7 @@ class Members:
         return wait_for("the members to agree", probe, within_s, POLL_S)
 
 
-def _read(child: subprocess.Popen[str], answers: "queue.SimpleQueue[str]") -> None:
+def _read(child: subprocess.Popen[str], answers: queue.SimpleQueue[str]) -> None:
     assert child.stdout is not None
     with child.stdout as lines:
         for line in lines:

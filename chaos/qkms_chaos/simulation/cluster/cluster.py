@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from itertools import permutations
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -57,8 +57,6 @@ _EAGER_S = 75.0
 
 They lift the product's limit on how often snapshots are taken, so a slow follower might never catch up.
 """
-
-T = TypeVar("T")
 
 
 class Cluster:
@@ -219,7 +217,7 @@ class Cluster:
                     await asyncio.sleep(POLL_S)
         return bool(condition())
 
-    async def retry(self, call: Callable[[], Awaitable[T]], seconds: float = RECOVERY_TIMEOUT_S) -> T:
+    async def retry[T](self, call: Callable[[], Awaitable[T]], seconds: float = RECOVERY_TIMEOUT_S) -> T:
         """Repeats a call of the SDK until it succeeds. Raises its last error after `seconds`."""
         deadline = self.runtime.now + seconds
         while True:
@@ -231,6 +229,6 @@ class Cluster:
             await asyncio.sleep(0.5)
 
 
-def _copy_for_openssl(as_real_file: Callable[[PemSource], T], source: PemSource) -> T:
+def _copy_for_openssl[T](as_real_file: Callable[[PemSource], T], source: PemSource) -> T:
     """OpenSSL opens files by itself, and cannot see simulated disks."""
     return as_real_file(PemText(source.read_bytes()))

@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import inf
-from typing import TypeVar
 
 from qkms.pki.identifiers import split_certificates
 from qkms.tls import Chain
@@ -24,8 +23,6 @@ WAKE_S = 0.0005
 """What arrives within this time is handled in one step."""
 
 TRUST_CHECK_S = 1.0
-
-T = TypeVar("T")
 
 
 class Absent:
@@ -156,7 +153,7 @@ class Engine:
         self._network.vanish(self._process.name, silently=False)
         self._on_stopped(fault)
 
-    def _in_background(self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
+    def _in_background[T](self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
         def run() -> None:
             if not self._alive:
                 return

@@ -36,7 +36,7 @@ class Sites:
             raise ValueError("KMEs of different links cannot relay")
 
     @classmethod
-    def parse(cls, sites: str, links: str = "", **fields: Any) -> "Sites":
+    def parse(cls, sites: str, links: str = "", **fields: Any) -> Sites:
         """Reads `"a:1,2 b:3,+5 w:4!"`, where 4 is a witness and 5 a spare, and links such as `"a-b b-c"`."""
         site_of = {}
         witnesses = []

@@ -134,7 +134,7 @@ class KeyCache:
                 try:
                     entry.key = self.unwrap(wrapped, linearizable())
                     permitted = True
-                except (e.PermissionDenied, e.InternalError):
+                except e.PermissionDenied, e.InternalError:
                     continue  # may end without a change of the records
                 except e.QkmsError as error:
                     if verdict(error) is not Verdict.REFUSED:
@@ -160,7 +160,7 @@ def read_keys(path: Path, name: str) -> list[bytes]:
             ciphertext_version(wrapped)
     except FileNotFoundError:
         return []
-    except (ValueError, CiphertextMalformed):
+    except ValueError, CiphertextMalformed:
         raise ValueError("not a list of wrapping keys") from None
     return found
 

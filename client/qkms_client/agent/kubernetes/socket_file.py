@@ -46,7 +46,7 @@ def serve_at(server: grpc.Server, path: Path) -> Iterator[Callable[[], None]]:
                 server.start()
                 own = temporary.stat()
                 temporary.replace(path)
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             raise SocketUnavailable(f"{path} cannot be bound; its folder must exist and be writable") from None
 
         def require_own() -> None:
@@ -85,7 +85,7 @@ def _require_free(path: Path) -> None:
         probe.setblocking(False)
         try:
             probe.connect(str(path))
-        except (FileNotFoundError, ConnectionRefusedError):  # the latter was left by a killed process
+        except FileNotFoundError, ConnectionRefusedError:  # the latter was left by a killed process
             return
         except PermissionError:
             raise SocketUnavailable(f"{path} belongs to another user; remove it, or choose another path") from None

@@ -65,7 +65,7 @@ def _has_keys(stored: str, given: str) -> bool:
     """Whether `given` is JSON with no other keys than the stored ones."""
     try:
         return _read_keys(given) <= _read_keys(stored)
-    except (ValueError, AttributeError, TypeError, RecursionError):
+    except ValueError, AttributeError, TypeError, RecursionError:
         return False
 
 

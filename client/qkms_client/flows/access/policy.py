@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -20,11 +20,9 @@ from qkms_client.types import access as t
 from qkms_client.types.enums import Grade
 from qkms_client.types.names import key_name
 
-R = TypeVar("R")
-
 
 @dataclass(frozen=True)
-class Collection(Generic[R]):
+class Collection[R]:
     """A collection of records of one type.
 
     Attributes:
@@ -54,7 +52,7 @@ GRANTS = Collection("grants", "grant", decode.grant)
 TOKENS = Collection("tokens", "token", decode.token)
 
 
-def change(
+def change[R](
     shared: SharedState, of: Collection[R], request: Message, response: type[Message], timeout: float | None
 ) -> Flow[R]:
     """Creates or updates a record."""
@@ -93,7 +91,7 @@ def delete(shared: SharedState, request: Message, response: type[Message], timeo
     return bool(result.replayed)
 
 
-def get(
+def get[R](
     shared: SharedState,
     of: Collection[R],
     request: Message,
@@ -106,7 +104,7 @@ def get(
     return of.decode(getattr(result, of.field), header(result.header))
 
 
-def page(
+def page[R](
     shared: SharedState,
     of: Collection[R],
     request: Message,

@@ -66,7 +66,7 @@ def run(flows: Sequence[Flow[Any]]) -> Flow[list[Any]]:
 class _Call:
     """A flow, and the step for which it waits. The step is None once the flow has its result."""
 
-    followers: Sequence["_Call"] = ()
+    followers: Sequence[_Call] = ()
     """The calls that share this one's first attempt. Each still waits at its Offer."""
     follower_bytes = 0
     begun = 0.0
@@ -123,7 +123,7 @@ class _Call:
         for follower, event in started:
             follower._take(event)
 
-    def _start_followers(self, results: list[tuple["_Call", Event]], sent: Send) -> list[tuple["_Call", Event]]:
+    def _start_followers(self, results: list[tuple[_Call, Event]], sent: Send) -> list[tuple[_Call, Event]]:
         """Starts followers that must judge their own result. Returns those whose first attempt is the one sent."""
         started = []
         for follower, event in results:

@@ -54,7 +54,7 @@ class SignatureOptions:
         )
 
     @property
-    def encoding(self) -> "pb.SignatureEncoding.ValueType":
+    def encoding(self) -> pb.SignatureEncoding.ValueType:
         """Converts the options to the protocol's message."""
         return pb.P1363 if self.p1363 else pb.SIGNATURE_ENCODING_UNSPECIFIED
 

@@ -6,7 +6,9 @@ stands out.
 
 from dataclasses import dataclass
 
-from qkms_client.transport.methods import Method, Request, Response
+from google.protobuf.message import Message
+
+from qkms_client.transport.methods import Method
 
 WEIGHT = 0.05
 """Weight of the newest response in the average."""
@@ -56,14 +58,16 @@ class LatencyTracker:
         """Whether every recent response was slow, as when all nodes have slow disks."""
         return self._slow_in_a_row >= SLOW_IN_A_ROW
 
-    def failover_timeout(self, method: Method[Request, Response]) -> float:
+    def failover_timeout[Request: Message, Response: Message](self, method: Method[Request, Response]) -> float:
         """How long to wait for a node before asking another one; unlimited before the first response."""
         times = self._times.get(method.path)
         if times is None:
             return float("inf")
         return max(MIN_MUTATION_FAILOVER_S if method.mutation else MIN_FAILOVER_S, FAILOVER_FACTOR * times.longest)
 
-    def record(self, method: Method[Request, Response], seconds: float) -> float:
+    def record[Request: Message, Response: Message](
+        self, method: Method[Request, Response], seconds: float
+    ) -> float:
         """Records the time of a response, and returns how many times the usual time it is."""
         times = self._times.setdefault(method.path, _Times(seconds, seconds))
         slowness = seconds / times.usual if seconds > FAST_S else 1.0

@@ -58,7 +58,7 @@ def read_claims(token: str) -> dict[str, object]:
     """The claims of a token from `read_token`, unverified; empty if they cannot be read."""
     try:
         claims = json.loads(decode_url_safe(token.split(".")[1]))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return claims if isinstance(claims, dict) else {}
 
@@ -91,5 +91,5 @@ def _fetch_from_github(audience: str) -> object:
         raise kind(f"GitHub refused the request for a token with status {error.code}") from None
     except OSError as error:
         raise Unavailable(f"GitHub cannot be asked for a token: {error}") from None
-    except (HTTPException, ValueError, LookupError, TypeError, RecursionError):
+    except HTTPException, ValueError, LookupError, TypeError, RecursionError:
         raise Unavailable("GitHub has not responded with a token") from None

@@ -41,7 +41,7 @@ class MemberFile:
         directory = self._directory
         try:
             load_members(directory, json.loads(path.read_bytes()))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             pass
         except (OSError, ValueError, RecursionError) as error:
             log.info("%s is ignored: %s", path, error)

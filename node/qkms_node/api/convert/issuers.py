@@ -54,7 +54,8 @@ def parse_settings(message: pb.IssuerSettings, trust_domain: str) -> IssuerSetti
             "settings.claims",
             "is empty, so every token of this issuer could log in; require a claim, or sub=* to mean that",
         )
-    return IssuerSettings(**{"ttl_ms": DEFAULT_TTL_MS} | given)
+    given.setdefault("ttl_ms", DEFAULT_TTL_MS)
+    return IssuerSettings(**given)
 
 
 def parse_changes(message: pb.IssuerSettings, trust_domain: str) -> IssuerChanges:

@@ -5,14 +5,13 @@ named where a message is declared. A field without a source raises TypeError at 
 """
 
 from collections.abc import Callable, Collection
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
-M = TypeVar("M", bound=Message)
 Reader = Callable[[Any], object]
 
 
@@ -25,7 +24,7 @@ def timestamp(time_ms: int) -> Timestamp | None:
     return stamp
 
 
-class MessageOf(Generic[M]):
+class MessageOf[M: Message]:
     """Converts records of one type to protocol messages of one type.
 
     Args:

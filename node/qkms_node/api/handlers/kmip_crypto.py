@@ -1,7 +1,6 @@
 """KMIP's forms of the cryptographic methods, which use the first version of a key directly."""
 
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from cryptography.hazmat.primitives.hashes import Hash
 
@@ -15,11 +14,9 @@ from qkms_node.keys.schemes.scheme import SignatureOptions
 from qkms_node.service.crypto.direct import Choose, DirectCrypto, Target
 from qkms_node.service.keys.lifecycle import Keys
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, repr=False)
-class Message(Generic[T]):
+class Message[T]:
     """The input of a cryptographic operation with the key `name`.
 
     Attributes:
@@ -74,6 +71,6 @@ class KmipCryptoHandlers(Handlers):
         state.update(request[1])
         return state.finalize()
 
-    def _find(self, caller: Caller, request: Message[T]) -> Target[T]:
+    def _find[T](self, caller: Caller, request: Message[T]) -> Target[T]:
         key_id = fields.key_name("name", request.name)
         return Target(caller.principal, key_id, self._keys.first_number(key_id), request.choose)

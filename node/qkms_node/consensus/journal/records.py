@@ -77,7 +77,7 @@ class Scan:
 
     records: list[Record]
     end: int
-    rest: "Rest | None"
+    rest: Rest | None
 
 
 @dataclass(frozen=True)

@@ -63,7 +63,7 @@ class LoggedConfiguration(msgspec.Struct, frozen=True, array_like=True, forbid_u
         """The form to encode; see `Configuration.to_array`."""
         return self.index, self.term, self.configuration.to_array()
 
-    def is_newer_than(self, other: "LoggedConfiguration") -> bool:
+    def is_newer_than(self, other: LoggedConfiguration) -> bool:
         """Compares by Raft's order of log entries: term first, then index."""
         return (self.term, self.index) > (other.term, other.index)
 

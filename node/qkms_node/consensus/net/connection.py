@@ -98,7 +98,7 @@ class Connection:
         """Reads available data and returns the completed messages. Raises ConnectionLost."""
         try:
             data = self.sock.recv(READ_BYTES)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return []
         except OSError as error:
             raise ConnectionLost(f"receiving failed: {error.strerror}") from error
@@ -136,7 +136,7 @@ class Connection:
             while self._prepare_outgoing():
                 sent = self.sock.send(self._outgoing)
                 self._outgoing = self._outgoing[sent:]
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as error:
             raise ConnectionLost(f"sending failed: {error.strerror}") from error

@@ -52,7 +52,7 @@ MAX_TERM_STEP = 2**32
 class Dispatch:
     """Passes each message to its part of `engine`."""
 
-    def __init__(self, core: Core, engine: "Raft") -> None:
+    def __init__(self, core: Core, engine: Raft) -> None:
         self._core = core
         self._engine = engine
 

@@ -66,7 +66,7 @@ class Environment:
     rng: random.Random
     wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
     free_bytes: Callable[[Path], int] = free_bytes
-    answered: Callable[["Raft"], None] = lambda _: None  # called when callers may be answered before the tick ends
+    answered: Callable[[Raft], None] = lambda _: None  # called when callers may be answered before the tick ends
     is_report: IsReport = lambda _witness, _command: False
 
 

@@ -12,7 +12,7 @@ not answered; the leader sends it again.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from qkms_node.consensus.journal.segments import JournalDamaged
 from qkms_node.consensus.model.files import DiskFault
@@ -27,14 +27,13 @@ from qkms_node.consensus.snapshot.snapshot_store import Offer, SnapshotStore
 
 SHARE = 0.1  # next snapshot only after this much log, relative to the size of the last one
 
-T = TypeVar("T")
 Pause = Callable[[], None]
 
 
 class Background(Protocol):
     """Runs slow work outside the tick thread."""
 
-    def __call__(self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
+    def __call__[T](self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
         """Runs `work` elsewhere, then passes its result or exception to `done` on the tick thread.
 
         `work` gets a pause function and must call it after each small step, so that it never holds the
@@ -250,7 +249,7 @@ class Snapshots:
         self._busy = False
         self._failed = result
 
-    def _run(self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
+    def _run[T](self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
         self._busy = True
         self._background(work, done)
 

@@ -74,19 +74,19 @@ class Calls(Protocol):
         """Why there is no such method; empty if there is."""
         ...
 
-    def take_bytes(self, connection: "Connection", stream: Stream, size: int) -> None:
+    def take_bytes(self, connection: Connection, stream: Stream, size: int) -> None:
         """Counts more bytes of a waiting request in `budget`. Raises QkmsError if they do not fit."""
         ...
 
-    def take_turn(self, connection: "Connection") -> bool:
+    def take_turn(self, connection: Connection) -> bool:
         """Whether a call may begin now. If not, calls `resume_calls` later."""
         ...
 
-    def begin(self, connection: "Connection", stream: Stream, body: bytes) -> None:
+    def begin(self, connection: Connection, stream: Stream, body: bytes) -> None:
         """Handles a complete request; `body` is its gRPC message without the prefix."""
         ...
 
-    def refuse(self, connection: "Connection", stream: Stream, error: QkmsError) -> None:
+    def refuse(self, connection: Connection, stream: Stream, error: QkmsError) -> None:
         """Fails a request that has not begun, at once or later."""
         ...
 

@@ -5,7 +5,7 @@ The `choose_*` functions run inside a pipeline call, after its authorization, an
 
 from collections.abc import Mapping
 from enum import IntEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from qkms_node.api.convert.kmip_objects import KmipRecord
 from qkms_node.api.convert.mechanisms import (
@@ -32,9 +32,6 @@ from qkms_node.frontends.kmip.fields import (
 )
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, structure
-
-T = TypeVar("T")
-Name = TypeVar("Name", bound=IntEnum)
 
 _IV_PARTS = (Tag.FIXED_FIELD_LENGTH, Tag.INVOCATION_FIELD_LENGTH)
 _GCM_COUNTER = {Tag.COUNTER_LENGTH: 32, Tag.INITIAL_COUNTER_VALUE: 1}
@@ -123,7 +120,7 @@ class _Fields:
             raise InvalidField(format_tag(tag), f"has type {item.kind.name}, not {kind.name}")
         return default if item is None else item.value
 
-    def pick(self, tag: Tag, choices: Mapping[Name, T], default: T) -> T:
+    def pick[Name: IntEnum, T](self, tag: Tag, choices: Mapping[Name, T], default: T) -> T:
         number = self.take(tag, Type.ENUMERATION)
         if number is not None and number not in choices:
             whose = " of the object" if self.are_stored else ""

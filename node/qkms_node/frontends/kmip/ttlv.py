@@ -57,17 +57,17 @@ class Item:
     kind: Type
     value: Any
 
-    def members(self) -> tuple["Item", ...]:
+    def members(self) -> tuple[Item, ...]:
         """All members of a structure. Raises Malformed if this is none."""
         if self.kind is not Type.STRUCTURE:
             raise Malformed(f"{self.tag:#08x} has type {self.kind.name}, not STRUCTURE")
         return tuple(self.value)
 
-    def all(self, tag: int) -> Iterator["Item"]:
+    def all(self, tag: int) -> Iterator[Item]:
         """The members of a structure with this tag."""
         return (item for item in self.value if item.tag == tag) if self.kind is Type.STRUCTURE else iter(())
 
-    def get(self, tag: int) -> "Item | None":
+    def get(self, tag: int) -> Item | None:
         """The first member with this tag."""
         return next(self.all(tag), None)
 

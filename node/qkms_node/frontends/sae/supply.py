@@ -1,7 +1,7 @@
 """Implements `Supply`, the source of keys of the shared SAE APIs, with calls in the pipeline."""
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
@@ -23,8 +23,6 @@ from qkms_qkd.serving.supply import (
     UnauthorizedError,
     UnavailableError,
 )
-
-T = TypeVar("T")
 
 
 class PipelineSupply:
@@ -77,7 +75,7 @@ class PipelineSupply:
                 self.headers["Qkms-Fresh"] = str(is_fresh).lower()
         return delivered
 
-    async def _call(self, operation: Operation[Any, T], request: object) -> T:
+    async def _call[T](self, operation: Operation[Any, T], request: object) -> T:
         call = Call(self._caller, operation, request)
         call.traceparent = self._traceparent
         self.called = True

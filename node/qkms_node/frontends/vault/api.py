@@ -166,5 +166,5 @@ def _body(content: bytes) -> dict[str, Any]:
         raise InvalidField("body", f"has more than {MAX_VALUES} values; send smaller batches")
     try:
         return _DECODER.decode(content) or {}  # `vault write -force` sends null
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         raise InvalidField("body", "is not a JSON object") from None

@@ -99,7 +99,7 @@ def decode_base64(name: str, value: str) -> bytes:
         value = value.replace("\n", "").replace("\r", "")
     try:  # msgspec takes a seventh of the time of binascii, during which the event loop waits
         return msgspec.convert(value, bytes)
-    except (msgspec.ValidationError, UnicodeError):
+    except msgspec.ValidationError, UnicodeError:
         raise InvalidField(name, "is not base64") from None
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from qkms_node.api.batch import Batch, Item
-from qkms_node.api.operations import Operation, Request, Response
+from qkms_node.api.operations import Operation
 from qkms_node.errors import InvalidField, QkmsError, Unidentified, detach
 from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.vault import fields
@@ -48,7 +48,7 @@ class Items:
         self._failure_status = failure_status
         self._failed = failed or {}
 
-    async def serve(
+    async def serve[Request, Response](
         self,
         call: VaultRequest,
         operation: Operation[Request, Response],
@@ -69,7 +69,7 @@ class Items:
             raise InvalidField("batch_input", f"has {len(items)} entries; it must be 1 to {MAX_ITEMS}")
         return items
 
-    async def call_each(
+    async def call_each[Request, Response](
         self,
         call: VaultRequest,
         operation: Operation[Request, Response],
@@ -80,7 +80,7 @@ class Items:
         results = await call.api.pipeline.run_batch(Batch(call.caller, self.decode_each(call, operation, decode)))
         return [each if isinstance(each, QkmsError) else encode(each) for each in results]
 
-    def decode_each(
+    def decode_each[Request, Response](
         self, call: VaultRequest, operation: Operation[Request, Response], decode: Callable[[Body], Request]
     ) -> list[Item]:
         """Returns each item with its request or its error. Raises InvalidField for a fault of the whole batch."""

@@ -8,7 +8,7 @@ from typing import Any
 from qkms.key_ids import join_key_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
-from qkms_node.api.operations import Operation, Request, Response
+from qkms_node.api.operations import Operation
 from qkms_node.errors import InvalidField
 from qkms_node.frontends import http
 from qkms_node.frontends.declarations import Declaration
@@ -56,7 +56,7 @@ class VaultRequest:
         """The resource name of the mount."""
         return f"mounts/{self.mount}"
 
-    async def call(self, operation: Operation[Request, Response], message: Request) -> Response:
+    async def call[Request, Response](self, operation: Operation[Request, Response], message: Request) -> Response:
         """Runs an operation in the pipeline. Raises QkmsError."""
         return await self.api.pipeline.call(self.caller, operation, message)
 

@@ -2,7 +2,7 @@
 
 import re
 from itertools import islice
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 
@@ -18,8 +18,6 @@ MAX_AUDITED_FIELDS, MAX_AUDITED_CHARACTERS = 16, 256
 _ARNS = dict.fromkeys(("awsPrincipalArn", "kmsKeyArn"), MAX_ARN)
 _FIELD_NAME = re.compile(r"[A-Za-z0-9_]{1,64}")
 _UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-
-T = TypeVar("T")
 
 
 class XksError(QkmsError):
@@ -106,7 +104,7 @@ class _AnyBody(_Fields, frozen=True, kw_only=True):
     request_metadata: dict[str, Any]
 
 
-def decode(content: bytes, kind: type[T]) -> T:
+def decode[T](content: bytes, kind: type[T]) -> T:
     """Decodes a body. It ignores undefined fields, which AWS may add at any time. Raises XksError."""
     try:
         return msgspec.json.decode(content, type=kind)

@@ -34,7 +34,7 @@ class PrivateKeyInfo(Redacted):
         return der.tlv(der.SEQUENCE, parts)
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> "PrivateKeyInfo":
+    def from_bytes(cls, data: bytes) -> PrivateKeyInfo:
         """The inverse of `to_bytes`; also accepts version 1. Raises MaterialRejected, without quoting the key."""
         try:
             return cls._read(data)
@@ -42,7 +42,7 @@ class PrivateKeyInfo(Redacted):
             raise MaterialRejected(f"it is not an unencrypted PKCS #8 private key in DER: {error}") from None
 
     @classmethod
-    def _read(cls, data: bytes) -> "PrivateKeyInfo":
+    def _read(cls, data: bytes) -> PrivateKeyInfo:
         version, rest = der.first(der.whole(data, der.SEQUENCE), der.INTEGER)
         if version not in _VERSIONS:
             raise InvalidInput("its version is neither 0 nor 1")

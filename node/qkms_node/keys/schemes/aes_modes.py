@@ -130,7 +130,7 @@ def decrypt(key: Octets, how: Aes, ciphertext: bytes, tag: bytes = b"") -> bytes
         unpadder = how.padding.value.unpadder()
         plaintext: bytes = unpadder.update(padded) + unpadder.finalize()
         return plaintext
-    except (InvalidTag, keywrap.InvalidUnwrap, ValueError):
+    except InvalidTag, keywrap.InvalidUnwrap, ValueError:
         raise CiphertextRejected("does not verify: it was altered, or has another key or parameters") from None
 
 

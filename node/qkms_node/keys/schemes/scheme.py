@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
@@ -19,7 +19,6 @@ from qkms_node.keys.secret import SECRET_BYTES, VersionSecret
 RandomBytes = Callable[[int], bytes]
 """Returns the given number of fresh random bytes; passed as an argument, because this layer is pure."""
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 CHEAP_MS = 0.1
 CACHED_PUBLIC_KEYS = 1_024
@@ -30,7 +29,7 @@ AUTO_SALT = -1
 """Signs with the longest salt, and verifies with any."""
 
 
-def holds_gil(function: F) -> F:
+def holds_gil[F: Callable[..., Any]](function: F) -> F:
     """Marks a slow function that blocks all other threads, so that it is run in a worker process."""
     function.holds_gil = True  # type: ignore[attr-defined]
     return function

@@ -7,7 +7,6 @@ when to drop its cached decisions.
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -30,8 +29,6 @@ from qkms_node.ledger.members.cluster_version import RELEASE_0_4, cluster_versio
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.state import Refusal, State
-
-T = TypeVar("T")
 
 EXPIRE_GRANT = "expire_grant"
 MAX_RECORDS = 1_000
@@ -235,7 +232,7 @@ def expire_grant_due(state: State, grant_id: str, due_ms: int) -> bool:
     return True
 
 
-def find_record(collection: str, table: Mapping[str, T], identifier: str) -> T:
+def find_record[T](collection: str, table: Mapping[str, T], identifier: str) -> T:
     """Returns the record, or refuses with `*_NOT_FOUND`."""
     record = table.get(identifier)
     if record is None:

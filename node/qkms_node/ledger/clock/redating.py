@@ -9,7 +9,7 @@ each field.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -35,7 +35,6 @@ AT_ONCE = 1_000
 """The size of one part. Once it has visited this many records, a part finishes its shard and stops."""
 
 Move = Callable[[int], int]
-R = TypeVar("R", bound=Record)
 
 _EXPIRING = {
     "grants": {EXPIRE_GRANT: 0},
@@ -177,7 +176,7 @@ def _redate_version(version: VersionRecord, now_ms: int, move: Move) -> VersionR
     return _limit(version, now_ms, "activate_ms", "compromise_ms", *ended)
 
 
-def _limit_in_order(table: Table[str, R], keys: list[str], now_ms: int, field: str) -> None:
+def _limit_in_order[R: Record](table: Table[str, R], keys: list[str], now_ms: int, field: str) -> None:
     """Moves the future times in `field` to the present, and keeps the records in their order.
 
     This is for tables in which the record with the latest time is the current one. The latest record is limited to
@@ -187,7 +186,7 @@ def _limit_in_order(table: Table[str, R], keys: list[str], now_ms: int, field: s
         table[key] = _limit(table[key], now_ms - age, field)
 
 
-def _limit(record: R, now: int, *fields: str) -> R:
+def _limit[R: Record](record: R, now: int, *fields: str) -> R:
     """Returns the record with each of `fields` lowered to `now` if it is later."""
     future = [field for field in fields if (getattr(record, field) or 0) > now]
     return replace(record, **dict.fromkeys(future, now)) if future else record

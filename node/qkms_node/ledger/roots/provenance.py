@@ -33,7 +33,7 @@ class Provenance(NamedTuple):
     relayed: bool
     qber: float
 
-    def with_more(self, other: "Provenance") -> "Provenance":
+    def with_more(self, other: Provenance) -> Provenance:
         """Combines both provenances."""
         return Provenance(self.relayed or other.relayed, max(self.qber, other.qber))
 

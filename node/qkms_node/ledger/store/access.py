@@ -6,22 +6,18 @@ The indexes follow from the records, so they are neither replicated nor part of 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from qkms_node.ledger.access.patterns import matches
 from qkms_node.ledger.access.records import GrantRecord, RoleRecord
 from qkms_node.ledger.store.counted import CountedTable, NameTable
-
-K = TypeVar("K")
-M = TypeVar("M")
-V = TypeVar("V")
 
 RECENT = 1_024
 MAX_FORMER_GRANTEES = 4_096
 MAX_EXPIRED_OF_ONE = 8
 
 
-class Groups(dict[K, set[M]]):
+class Groups[K, M](dict[K, set[M]]):
     """Sets of members by key. A key without members is absent."""
 
     def add(self, key: K, member: M) -> None:
@@ -75,7 +71,7 @@ def _find_ends(pattern: str) -> tuple[str, str]:
     return start, rest.rpartition("*")[2]
 
 
-class FollowedTable(NameTable[V]):
+class FollowedTable[V](NameTable[V]):
     """A table that tells a reader which records have changed since its last visit."""
 
     __slots__ = ("_recent",)

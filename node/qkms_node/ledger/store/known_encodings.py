@@ -17,7 +17,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType, field, msgpack
 
 from qkms_node.ledger.store.tables import encode
 
-KNOWN_GOOD = "0.22.0"
+KNOWN_GOOD = "0.23.0"
 
 
 class EncodingChanged(Exception):
@@ -189,5 +189,5 @@ def _encode_again(kind: Any, known: str) -> bytes | None:
     """Decodes the hexadecimal `known` as `kind` and encodes the result. Returns None if msgspec refuses it."""
     try:
         return encode(msgpack.decode(bytes.fromhex(known), type=kind))
-    except (msgspec.MsgspecError, TypeError, OverflowError):
+    except msgspec.MsgspecError, TypeError, OverflowError:
         return None

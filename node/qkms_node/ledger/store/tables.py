@@ -18,7 +18,7 @@ import zlib
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
 from functools import partial
 from itertools import compress
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 import msgspec
 
@@ -28,9 +28,6 @@ SHARDS = 1024
 BLOCK = 512
 SUM_BYTES = 32
 
-K = TypeVar("K")
-V = TypeVar("V")
-T = TypeVar("T")
 
 encode = msgspec.msgpack.Encoder().encode
 _crc32 = zlib.crc32
@@ -106,7 +103,7 @@ def prefix_of(name: str) -> bytes:
     return name.encode() + b"\0"
 
 
-class Table(MutableMapping[K, V]):
+class Table[K, V](MutableMapping[K, V]):
     """A mapping of immutable records; every change updates the sum that the table is attached to.
 
     Keys are stored encoded, so the cyclic garbage collector tracks neither them nor the records. Before
@@ -134,7 +131,7 @@ class Table(MutableMapping[K, V]):
         self._sum = total
         self._noted = noted or Changes()
 
-    def capture(self) -> "Captured[V]":
+    def capture(self) -> Captured[V]:
         """A snapshot of the items, for one pass on any thread while changes continue."""
         self._shared = bytearray(b"\1" * SHARDS)
         return _by_shard(self._shards.copy() if self._count else [])
@@ -160,7 +157,7 @@ class Table(MutableMapping[K, V]):
     @overload
     def get(self, key: K, /) -> V | None: ...
     @overload
-    def get(self, key: K, /, default: V | T) -> V | T: ...
+    def get[T](self, key: K, /, default: V | T) -> V | T: ...
     def get(self, key: K, /, default: Any = None) -> Any:
         stored = encode(key)
         return self._shards[_crc32(stored) % SHARDS].get(stored, default)
@@ -235,7 +232,7 @@ class Table(MutableMapping[K, V]):
         self._count += 1
 
 
-class _Items(ItemsView[K, V]):
+class _Items[K, V](ItemsView[K, V]):
     _mapping: Table[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
@@ -244,7 +241,7 @@ class _Items(ItemsView[K, V]):
                 yield _decode_key(stored), value
 
 
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     _mapping: Table[Any, V]
 
     def __iter__(self) -> Iterator[V]:
@@ -252,10 +249,10 @@ class _Values(ValuesView[V]):
             yield from shard.values()
 
 
-Captured = Iterator[tuple[msgspec.Raw, V]]  # the encoded key and the record
+type Captured[V] = Iterator[tuple[msgspec.Raw, V]]  # the encoded key and the record
 
 
-def _by_shard(shards: list[dict[bytes, V]]) -> Captured[V]:
+def _by_shard[V](shards: list[dict[bytes, V]]) -> Captured[V]:
     for place in compress(range(SHARDS), shards):
         for stored, value in shards[place].items():
             yield msgspec.Raw(stored), value

@@ -10,15 +10,12 @@ bound.
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.service.ledger.freshness import Consistency, Freshness, Level
 
 EXACT = frozenset({Level.LINEARIZABLE, Level.AT_LEAST})
-
-_Fresh = TypeVar("_Fresh")
 
 
 async def admit(
@@ -36,9 +33,9 @@ async def admit(
     )
 
 
-async def authorize_twice(
-    require: Callable[[], None], fresh: Callable[[], Awaitable[_Fresh]], still: Callable[[], None], *, exact: bool
-) -> _Fresh:
+async def authorize_twice[Fresh](
+    require: Callable[[], None], fresh: Callable[[], Awaitable[Fresh]], still: Callable[[], None], *, exact: bool
+) -> Fresh:
     """Authorizes a call, waits for a fresh ledger, and authorizes the call again. Returns the result of `fresh`.
 
     Args:

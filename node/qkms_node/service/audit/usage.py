@@ -4,7 +4,6 @@ import asyncio
 import sqlite3
 from collections.abc import Callable, Sequence
 from functools import cache, partial
-from typing import TypeVar
 
 import structlog
 
@@ -25,8 +24,6 @@ PAUSE_S = 0.5
 ROWS_AT_ONCE = 1_000
 MAX_BUSIEST = 1_000
 CLOCK_MARGIN_MS = 60_000
-
-T = TypeVar("T")
 
 
 class Usage:
@@ -107,7 +104,7 @@ class Usage:
         with self._store.view() as state:
             return [(name, each.revision) for name, each in state.former_members.items() if not each.witness]
 
-    async def _read(self, principal: str, query: Callable[[UsageTable], T]) -> tuple[T, Coverage]:
+    async def _read[T](self, principal: str, query: Callable[[UsageTable], T]) -> tuple[T, Coverage]:
         try:
             return await self._work.read(principal, self._counter.read, self._list_removals(), query)
         except (OSError, sqlite3.Error) as error:

@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import TypeVar
 
 import structlog
 
@@ -37,7 +36,6 @@ RECENT_MS = 5 * 60_000
 MAX_LOADS = 10_000
 """How many of a tally's busiest callers and methods are kept."""
 
-T = TypeVar("T")
 Loads = Counter[tuple[str, str, bool]]
 """Numbers of calls by principal, method, and whether they have succeeded."""
 
@@ -71,7 +69,7 @@ class UsageCounter:
         self.is_behind = False
         """Whether the last update has left records of the log uncounted."""
 
-    def read(self, removals: Iterable[tuple[str, int]], query: Callable[[UsageTable], T]) -> tuple[T, Coverage]:
+    def read[T](self, removals: Iterable[tuple[str, int]], query: Callable[[UsageTable], T]) -> tuple[T, Coverage]:
         """Counts the newest calls, and returns the result of a query. Raises OSError or sqlite3.Error.
 
         `removals` has the id of each former member, and the revision of its removal.
@@ -95,7 +93,9 @@ class UsageCounter:
                 total.update(by_caller)
             return total, self._recent[0][0]
 
-    def _read(self, removals: Iterable[tuple[str, int]], query: Callable[[UsageTable], T]) -> tuple[T, Coverage]:
+    def _read[T](
+        self, removals: Iterable[tuple[str, int]], query: Callable[[UsageTable], T]
+    ) -> tuple[T, Coverage]:
         since_ms = self._update()
         problem = "it is still counting the calls in its audit log" if self.is_behind else ""
         if self._calls.failure:

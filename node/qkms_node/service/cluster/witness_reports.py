@@ -34,7 +34,7 @@ def is_own_report(state: State, trust_domain: str, witness: str, data: bytes) ->
     try:
         command = c.decode_command(data)
         is_own = _is_own(state, witness, node_uri(trust_domain, witness), command)
-    except (c.UnknownCommand, ValueError, RecursionError):
+    except c.UnknownCommand, ValueError, RecursionError:
         return False
     return is_own and required_version(command) <= cluster_version(state)
 

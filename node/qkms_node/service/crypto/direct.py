@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from hmac import compare_digest
-from typing import Generic, TypeVar
 
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
@@ -31,8 +30,7 @@ from qkms_node.service.crypto.formats import require_native
 from qkms_node.service.keys.import_export import require_exportable
 from qkms_node.service.keys.versions import Selection, Usable
 
-T = TypeVar("T")
-Choose = Callable[[KmipRecord], T]
+type Choose[T] = Callable[[KmipRecord], T]
 """Returns the parameters for an object, which may have its own. Raises QkmsError."""
 
 SYMMETRIC_KEY = 2
@@ -45,7 +43,7 @@ _RAW = (Mode.CBC, Mode.ECB)
 
 
 @dataclass(frozen=True)
-class Target(Generic[T]):
+class Target[T]:
     """Who uses which version, and how."""
 
     principal: str
@@ -129,7 +127,7 @@ class DirectCrypto(KeyUseCases):
         used = self._versions.to_process(selection, _list_mac_keys(selection), "verify mac")
         return compare_digest(_compute_mac(target, used, data), mac)
 
-    def _admit_target(self, target: Target[T], action: str) -> Selection:
+    def _admit_target[T](self, target: Target[T], action: str) -> Selection:
         implied_by = _find_implying_action(self._versions.select(target.key_id, target.number))
         return self._admit(target.principal, action, target.key_id, target.number, None, implied_by=implied_by)[0]
 
@@ -166,7 +164,7 @@ def _list_mac_keys(selection: Selection) -> Mapping[str, Scheme]:
     return {**MACS, **AES, **_STORED} if _has_type(selection, SYMMETRIC_KEY) else MACS
 
 
-def _choose(target: Target[T], used: Usable[Scheme]) -> T:
+def _choose[T](target: Target[T], used: Usable[Scheme]) -> T:
     if not used.key.kmip:
         require_exportable(used.key)
         require_native(used, "use its material directly")  # Vault's ciphertexts are under the material itself

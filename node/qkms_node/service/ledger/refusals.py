@@ -7,7 +7,6 @@ seen a later one asks another node. Beyond the bound it becomes TOO_STALE, which
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from qkms.batchable import EMPTY_AT_REVISION, REFUSED_AT_REVISION
 from qkms_node.audit.trail import trail
@@ -27,8 +26,6 @@ _REVISABLE = frozenset(
         *("ISSUER_NOT_FOUND", "LOGIN_REFUSED"),
     }
 )
-
-_Result = TypeVar("_Result")
 
 
 class RefusalCheck:
@@ -50,7 +47,7 @@ class RefusalCheck:
         applied = self._store.applied
         return lambda: store.applied == applied
 
-    async def run(self, call: Callable[[], Awaitable[_Result]], revision: int | None = None) -> _Result:
+    async def run[Result](self, call: Callable[[], Awaitable[Result]], revision: int | None = None) -> Result:
         """Returns the result of `call`, which runs again if an outdated ledger refused it. Raises QkmsError.
 
         `revision`: that of the ledger when the call began, if that was earlier.

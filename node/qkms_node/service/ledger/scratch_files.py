@@ -30,7 +30,7 @@ class Scratch:
         self._folder = folder
         self._file: _File | None = None
 
-    def keep(self, data: bytes) -> "partial[bytes]":
+    def keep(self, data: bytes) -> partial[bytes]:
         """Writes a block; returns a function that reads it. Raises OSError."""
         if self._file is None or self._file.size >= FILE_BYTES:
             self._file = _File(self._folder)

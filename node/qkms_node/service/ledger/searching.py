@@ -7,7 +7,7 @@ disabled keys whose rotation is due, it would otherwise take the node's whole ti
 import asyncio
 import time
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.tables import SHARDS, Table
@@ -20,9 +20,6 @@ PART = 16
 FREE_S = 0.01
 SHARE = 0.05
 """Share of the time that searches may take beyond the first FREE_S of each."""
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 
 class Search:
@@ -47,7 +44,7 @@ class Search:
         """Whether it is too early to search again."""
         return self._now_s() < self._next_s
 
-    async def run(
+    async def run[K, T](
         self,
         table: Callable[[State], Table[K, Any]],
         visit: Callable[[State, Iterable[K]], Iterable[T]],

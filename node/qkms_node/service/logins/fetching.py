@@ -91,7 +91,7 @@ def _read_discovery(body: bytes, url: str, address: str) -> str:
 def _read_member(body: bytes, name: str) -> object:
     try:
         document = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return document.get(name) if isinstance(document, dict) else None
 
@@ -101,7 +101,7 @@ def _find_proxy(address: str) -> str | None:
     try:
         if not proxy or is_direct(str(httpx.URL(address))):
             return None
-    except (httpx.InvalidURL, ValueError):
+    except httpx.InvalidURL, ValueError:
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 

@@ -7,7 +7,6 @@ used is kept for the next attempt: a slow link needs long to replace it.
 
 import time
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from qkms_qkd.link import LinkStatus
 
@@ -20,10 +19,8 @@ YIELD_S = 10.0
 KEPT_S = 120.0
 """How long an unused key is kept for the root. KMEs keep a key far longer for the peer to collect."""
 
-Key = TypeVar("Key")
 
-
-class RootReserve(Generic[Key]):
+class RootReserve[Key]:
     """Decides how many of a link's keys are left for purposes other than the root.
 
     `is_root_due` returns whether some node is waiting for a root, or the cluster for a new one.

@@ -137,7 +137,7 @@ def _read_pair(one: SettingsRecord | None, other: SettingsRecord | None) -> tupl
             rebuild(tomllib.loads(one.inherited), tomllib.loads(rests[0])),
             rebuild(tomllib.loads(other.inherited), tomllib.loads(rests[1])),
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -149,7 +149,7 @@ class VersionRecovery:
                     check_version(material, key_id, version.version, version.public_key, version.check_value)
                     adopted = self._materials.adopt(source.state, key_id, version, material)
                     data = wrap_version(self._roots.kek(root), material, new, secrets.token_bytes(12))
-            except (WrapRejected, CheckValueMismatch):
+            except WrapRejected, CheckValueMismatch:
                 raise rejected(f"keys/{key_id}/versions/{version.version} is damaged in the backup") from None
             wrapped.append(replace(adopted, wrapped=data, epoch=root.epoch))
             if count % PER_TURN == 0:

@@ -5,15 +5,12 @@ from collections import OrderedDict
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Generic, TypeVar
-
-J = TypeVar("J", bound=Hashable)
 
 BUDGETS_IN_TOTAL = 4
 
 
 @dataclass
-class _Account(Generic[J]):
+class _Account[J: Hashable]:
     """A principal with unfinished jobs. `start` is the virtual time at which its next job is due."""
 
     start: float
@@ -23,7 +20,7 @@ class _Account(Generic[J]):
     scheduled: bool = False
 
 
-class FairQueue(Generic[J]):
+class FairQueue[J: Hashable]:
     """A queue of jobs that gives each principal an equal share.
 
     Args:

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from qkms import system
 from qkms_node.errors import QkmsError, detach
@@ -21,8 +21,6 @@ from qkms_node.keys.secret import Secret
 from qkms_node.service.work.fair_queue import FairQueue
 from qkms_node.service.work.process import WorkerLost, WorkerProcesses
 from qkms_node.telemetry.state import LaneUse, WorkUse
-
-T = TypeVar("T")
 
 INLINE_MS = 0.3
 """Cheaper work runs on the event loop: the trip to a thread and back would cost a large part of it."""
@@ -64,7 +62,7 @@ class _Lane:
         self._draining = 0
         self._refused = 0
 
-    def submit(
+    def submit[T](
         self, principal: str, cost_ms: float, function: Callable[..., T], args: tuple[Any, ...]
     ) -> asyncio.Future[T]:
         job = _Job(principal, function, args, asyncio.get_running_loop().create_future())
@@ -168,7 +166,7 @@ class WorkQueue:
         self._reads = _Lane("file_reads", 2, 1, SHORT_BUDGET_MS, processes)
         self._lanes = (self._short, self._isolated, self._long, self._reads)
 
-    def compute(
+    def compute[T](
         self, principal: str, cost_ms: float, function: Callable[..., T], *args: object
     ) -> T | asyncio.Future[T]:
         """Returns `function(*args)` if it is cheap, otherwise a future. Cancelling that drops a waiting job.
@@ -184,12 +182,12 @@ class WorkQueue:
         lane = self._isolated if getattr(function, "holds_gil", False) else self._short
         return lane.submit(principal, cost_ms, function, args)
 
-    async def run(self, principal: str, cost_ms: float, function: Callable[..., T], *args: object) -> T:
+    async def run[T](self, principal: str, cost_ms: float, function: Callable[..., T], *args: object) -> T:
         """`compute` for coroutines."""
         result = self.compute(principal, cost_ms, function, *args)
         return cast(T, await result if isinstance(result, asyncio.Future) else result)
 
-    def read(self, principal: str, function: Callable[..., T], *args: object) -> asyncio.Future[T]:
+    def read[T](self, principal: str, function: Callable[..., T], *args: object) -> asyncio.Future[T]:
         """Queues a function that reads files, for a time that nobody can estimate. Raises like `compute`."""
         return self._reads.submit(principal, READ_MS, function, args)
 

@@ -7,11 +7,9 @@ answered. Such a use case must have no effect before its last `wait_for`.
 
 import asyncio
 from collections.abc import Callable, Hashable
-from typing import Any, TypeVar
+from typing import Any
 
 from qkms_node.audit.trail import trail
-
-T = TypeVar("T")
 
 
 class MustWait(Exception):
@@ -22,7 +20,7 @@ class MustWait(Exception):
         self.is_work = is_work
 
 
-def wait_for(step: Hashable, start: Callable[[], T | asyncio.Future[T]], *, is_work: bool = False) -> T:
+def wait_for[T](step: Hashable, start: Callable[[], T | asyncio.Future[T]], *, is_work: bool = False) -> T:
     """Returns the result of `start`, which runs once for each `step` of a call.
 
     Raises MustWait if it returns a future, and in the next run whatever that future raises.

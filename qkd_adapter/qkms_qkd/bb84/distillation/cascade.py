@@ -127,7 +127,7 @@ class Corrector:
         self._sizes = block_bits(bits.size, qber)
         self._passes: list[_Pass] = []
 
-    def requests(self) -> Generator[ParityRequest, Bits, None]:
+    def requests(self) -> Generator[ParityRequest, Bits]:
         """Yields each request to Alice; send back her parities for it. Ends whatever the responses are: each
         request makes a cut, and no bit is flipped twice. Raises BlockDiscarded."""
         for number, size in enumerate(self._sizes):
@@ -137,7 +137,7 @@ class Corrector:
             ) is not None:
                 yield from self._narrow(busy)
 
-    def _open(self, number: int, size: int) -> Generator[ParityRequest, Bits, None]:
+    def _open(self, number: int, size: int) -> Generator[ParityRequest, Bits]:
         frame = self.bits.size
         cuts = np.append(np.arange(0, frame, size), frame)
         zero = np.zeros(1, np.uint8)
@@ -152,7 +152,7 @@ class Corrector:
         differs = disclosed ^ _prefix_parities(self.bits[arrangement])[cuts]
         self._passes.append(_Pass(arrangement, position, cuts, disclosed, differs[1:] != differs[:-1]))
 
-    def _narrow(self, number: int) -> Generator[ParityRequest, Bits, None]:
+    def _narrow(self, number: int) -> Generator[ParityRequest, Bits]:
         """Takes one step of the search for errors in a pass.
 
         If some odd pieces are a single bit, it flips those bits. Otherwise it bisects every odd piece.

@@ -10,14 +10,11 @@ timeouts.
 
 import hmac
 from collections.abc import Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from qkms_qkd.bb84.distillation.authentication import RunningTag
 from qkms_qkd.bb84.distillation.errors import BlockDiscarded
 from qkms_qkd.bb84.distillation.messages import Discard, Message, Tag, decode, encode
-
-_Struct = TypeVar("_Struct", bound=Message)
-_Other = TypeVar("_Other", bound=Message)
 
 
 class Transport(Protocol):
@@ -61,11 +58,13 @@ class AuthenticatedChannel:
         self._own.add(frame)
         await self._put(frame)
 
-    async def receive(self, form: type[_Struct]) -> _Struct:
+    async def receive[Struct: Message](self, form: type[Struct]) -> Struct:
         """The next message, which must be of this type. Raises BlockDiscarded."""
         return await self._receive((form,))
 
-    async def receive_either(self, one: type[_Struct], other: type[_Other]) -> _Struct | _Other:
+    async def receive_either[Struct: Message, Other: Message](
+        self, one: type[Struct], other: type[Other]
+    ) -> Struct | Other:
         """The next message, which must be of one of two types. Raises BlockDiscarded."""
         return await self._receive((one, other))
 
@@ -82,7 +81,7 @@ class AuthenticatedChannel:
         if self._own_left:
             self._own, self._peer = self._own_left.pop(0), self._peer_left.pop(0)
 
-    async def _receive(self, forms: tuple[type[_Struct], ...]) -> _Struct:
+    async def _receive[Struct: Message](self, forms: tuple[type[Struct], ...]) -> Struct:
         frame = await self._transport.receive()
         message = decode_expected(frame, forms)
         self._peer.add(frame)
@@ -99,7 +98,7 @@ async def discard(transport: Transport, reason: BlockDiscarded) -> None:
     await transport.send(encode(Discard(reason.code, reason.message)))
 
 
-def decode_expected(frame: bytes, forms: tuple[type[_Struct], ...]) -> _Struct:
+def decode_expected[Struct: Message](frame: bytes, forms: tuple[type[Struct], ...]) -> Struct:
     """Decodes a frame, whose message must be of one of these types. Raises BlockDiscarded."""
     message = decode(frame)
     if isinstance(message, Discard):

@@ -28,12 +28,12 @@ class Tally:
         """The error rate in the test basis, over all intensities; None without clicks there."""
         return sum(self.test_errors) / sum(self.test) if sum(self.test) else None
 
-    def __add__(self, other: "Tally") -> "Tally":
+    def __add__(self, other: Tally) -> Tally:
         return Tally(
             _sum(self.key, other.key), _sum(self.test, other.test), _sum(self.test_errors, other.test_errors)
         )
 
-    def scaled(self, factor: float) -> "Tally":
+    def scaled(self, factor: float) -> Tally:
         """The tally of `factor` times as many pulses at the same rates."""
         one, two, three = (_scaled(counts, factor) for counts in (self.key, self.test, self.test_errors))
         return Tally(one, two, three)

@@ -141,7 +141,7 @@ class _Progress:
             print(f"\r{'':24}\r", end="", file=bypass_escaping(sys.stderr), flush=True)
 
 
-def _benchmark(setup: "Setup", attack: "Attack", pulses: int, seed: int) -> str:
+def _benchmark(setup: Setup, attack: Attack, pulses: int, seed: int) -> str:
     from qkms_qkd.bb84.simulate.benchmark import NAIVE_PULSES, measure
 
     speed = measure(setup, attack, pulses, min(pulses, NAIVE_PULSES), seed)

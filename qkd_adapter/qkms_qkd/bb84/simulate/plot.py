@@ -38,7 +38,7 @@ def plot(run: Simulation, path: str) -> None:
     save(figure, path)
 
 
-def _draw_qber(axes: "Axes", run: Simulation) -> None:
+def _draw_qber(axes: Axes, run: Simulation) -> None:
     km = np.linspace(0, _furthest_km(run), 321)
     link = run.setup.link
     axes.plot(
@@ -74,7 +74,7 @@ def _draw_qber(axes: "Axes", run: Simulation) -> None:
     axes.set_title(f"Decoy-state BB84, GYS parameters: {run.pulses:.3g} pulses over {run.setup.length_km:g} km")
 
 
-def _draw_rate(axes: "Axes", run: Simulation) -> None:
+def _draw_rate(axes: Axes, run: Simulation) -> None:
     link = run.setup.link
     curves: list[tuple[str, str, str, Callable[[LinkFigures], float]]] = [
         ("infinitely many decoys", _GREY, "--", lambda found: found.rate_infinite_decoys),

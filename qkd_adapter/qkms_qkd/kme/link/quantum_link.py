@@ -205,7 +205,6 @@ class QuantumLink:
 
     async def _sleep(self, seconds: float) -> None:
         try:
-            # Not asyncio.wait_for: in Python 3.11 it loses a cancellation that arrives with the wake-up.
             async with asyncio.timeout(seconds):
                 await self._wake.wait()
         except TimeoutError:
@@ -213,7 +212,7 @@ class QuantumLink:
         self._wake.clear()
 
 
-def _production(link: LinkSection, keys: KeysSection) -> "Production | PulseProduction":
+def _production(link: LinkSection, keys: KeysSection) -> Production | PulseProduction:
     if link.model == "rates":
         return Production(link.length_km, link.pulse_rate_hz, keys.max_qber, time.monotonic())
     if link.model == "given":

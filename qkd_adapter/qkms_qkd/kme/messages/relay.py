@@ -87,7 +87,7 @@ class RouteState(msgspec.Struct, frozen=True):
     skr_bps: float
     weakest: tuple[str, str]
 
-    def combine(self, onward: "RouteState") -> "RouteState":
+    def combine(self, onward: RouteState) -> RouteState:
         """Combines this section of the route with the one after it."""
         weaker = min(self, onward, key=lambda route_state: route_state.stored)
         known = self.qber is not None and onward.qber is not None

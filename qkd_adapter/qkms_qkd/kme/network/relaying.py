@@ -135,7 +135,7 @@ class Relaying:
 
         If one fails, it raises _AttemptFailed after all have ended.
         """
-        responses = await asyncio.gather(*map(self._forwarder.send, transfers, shares))
+        responses = await asyncio.gather(*map(self._forwarder.send, transfers, shares, strict=False))
         for response in responses:
             if response.failure is not None:
                 raise _AttemptFailed(response.failure)

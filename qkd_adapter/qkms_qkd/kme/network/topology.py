@@ -49,7 +49,7 @@ def _find_disjoint_routes(links: frozenset[Edge], source: str, target: str, numb
     return tuple(sorted((_follow(flow, source, target, hop) for hop in _hops(flow, source)), key=_by_length))
 
 
-def _split(links: Collection[Edge], source: str, number: int) -> "nx.DiGraph[tuple[str, str]]":
+def _split(links: Collection[Edge], source: str, number: int) -> nx.DiGraph[tuple[str, str]]:
     graph: nx.DiGraph[tuple[str, str]] = nx.DiGraph()
     graph.add_edge((source, "start"), (source, "out"), capacity=number, weight=0)
     for link in sorted(links, key=sorted):

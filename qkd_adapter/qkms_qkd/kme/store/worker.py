@@ -7,12 +7,8 @@ import asyncio
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import ParamSpec, TypeVar
 
 from qkms_qkd.kme.store.database import Database
-
-_Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result")
 
 
 class Worker:
@@ -28,12 +24,12 @@ class Worker:
         """Unix seconds by the KME's clock."""
         return time.time() + self.clock_off_s
 
-    async def run(
+    async def run[**Arguments, Result](
         self,
-        method: Callable[_Arguments, _Result],
-        *arguments: _Arguments.args,
-        **named: _Arguments.kwargs,
-    ) -> _Result:
+        method: Callable[Arguments, Result],
+        *arguments: Arguments.args,
+        **named: Arguments.kwargs,
+    ) -> Result:
         """Runs `method(*arguments, **named)` and returns its result."""
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._thread, lambda: method(*arguments, **named))

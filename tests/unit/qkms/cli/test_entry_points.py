@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 PROGRAMS = ("qkms", "qkms_agent", "qkms_node", "qkms_kme", "qkms_chaos")
 
 
-def shell(program: str, line: str, folder: Path) -> "subprocess.CompletedProcess[str]":
+def shell(program: str, line: str, folder: Path) -> subprocess.CompletedProcess[str]:
     """Runs a shell command in which PROGRAM stands for the program."""
     code = f"import sys; from qkms.cli.entry_points import {program}; sys.argv[0] = '{program}'; {program}()"
     command = shlex.join([sys.executable, "-c", code])

@@ -316,7 +316,7 @@ def test_both_ends_learn_why_a_handshake_failed():
 def test_changed_record_ends_the_session():
     client, server = connect(dial(), serve())
     record = client.send(b"data")
-    with pytest.raises(tls.TlsError, match="bad record mac"):
+    with pytest.raises(tls.TlsError, match=r"bad record mac|bad decrypt"):
         server.receive(record[:-1] + bytes([record[-1] ^ 1]))
     with pytest.raises(tls.TlsError):
         server.receive(record)

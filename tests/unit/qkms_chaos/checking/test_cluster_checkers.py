@@ -24,9 +24,7 @@ class Chain:
     lines: list[bytes] = field(default_factory=list)
     head: Head = field(default_factory=lambda: Head(0, MUTATIONS_GENESIS))
 
-    def add(
-        self, revision: int, method: str, key: str = "k1", request_id: str = "", principal: str = ME
-    ) -> "Chain":
+    def add(self, revision: int, method: str, key: str = "k1", request_id: str = "", principal: str = ME) -> Chain:
         fields = {"revision": revision, "time_ms": 1, "principal": principal, "method": method}
         fields |= {"resource": key if "/" in key else f"keys/{key}", "request_id": request_id, "code": "OK"}
         line, head = append(self.head, fields)

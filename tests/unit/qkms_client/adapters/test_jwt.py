@@ -53,7 +53,7 @@ def serve_jwks(kms, key):
 
 def verify(kms, key, token, algorithm):
     jwk = jwt.PyJWKSet.from_dict(kms.get_jwks(key))[jwt.get_unverified_header(token)["kid"]]
-    return jwt.decode(token, jwk.key, algorithms=[algorithm])
+    return jwt.decode(token, jwt.Key.load(jwk.key, algorithm))
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,9 @@ def test_tokens_verify_with_the_published_keys(kms, algorithm, names):
     key = load_private_key(kms, name)
     assert verify(kms, name, JwtSigner(kms, name).encode(CLAIMS), names.split()[0]) == CLAIMS
     for alg in names.split():
-        assert verify(kms, name, jwt.encode(CLAIMS, key, alg, {"kid": key.kid}), alg) == CLAIMS
+        assert (
+            verify(kms, name, jwt.encode(CLAIMS, jwt.Key.load(key, alg), headers={"kid": key.kid}), alg) == CLAIMS
+        )
         assert verify(kms, name, JwtSigner(kms, name, algorithm=alg).encode(CLAIMS), alg) == CLAIMS
 
 

@@ -42,7 +42,7 @@ class Issued:
         self,
         names: Sequence[str],
         kind: str = "P-256",
-        issuer: "Issued | None" = None,
+        issuer: Issued | None = None,
         *extensions: x509.ExtensionType,
         ca: bool = False,
         ends: datetime = NOW + 30 * DAY,

@@ -25,7 +25,7 @@ class StandIn:
         self.algorithm = algorithm
         type(self).closed = False
 
-    def __enter__(self) -> "StandIn":
+    def __enter__(self) -> StandIn:
         return self
 
     def __exit__(self, *ending: object) -> None:

@@ -13,12 +13,12 @@ from qkms_node.access.jwks import JwksInvalid, list_algorithms, normalize_keys, 
 
 @pytest.mark.parametrize("algorithm", KEYS)
 def test_a_key_verifies_tokens_in_every_form(algorithm):
-    token = jwt.encode({"a": 1}, KEYS[algorithm], algorithm)
+    token = jwt.encode({"a": 1}, jwt.Key.load(KEYS[algorithm], algorithm))
     pem = to_pem(KEYS[algorithm])
     jwk = to_jwk(algorithm)
     for text in (json.dumps(jwk), json.dumps({"keys": [jwk]}), pem, "the key:\r\n" + pem.replace("\n", "\r\n")):
         [key] = read_jwks(normalize_keys(text))
-        assert jwt.decode(token, jwt.PyJWK(key, algorithm).key, list_algorithms(key)) == {"a": 1}
+        assert jwt.decode(token, jwt.PyJWK(key, algorithm), list_algorithms(key)) == {"a": 1}
 
 
 def test_a_key_with_an_algorithm_verifies_no_other():

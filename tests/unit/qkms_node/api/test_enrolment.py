@@ -242,7 +242,7 @@ async def test_unauthenticated_connections_are_limited(limit, cluster: Enrolling
         try:
             made = held.enter_context(tls.wrap_socket(plain, server_hostname="localhost"))
             return made if made.recv(1) else None
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return None
 
     def is_open(connection: ssl.SSLSocket) -> bool:
@@ -252,7 +252,7 @@ async def test_unauthenticated_connections_are_limited(limit, cluster: Enrolling
                 pass
         except ssl.SSLWantReadError:
             return True
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             pass
         return False
 

@@ -198,7 +198,7 @@ async def test_bad_tokens_are_refused_with_their_reason_and_never_recorded(at, c
         messages.append(message)
     assert not [each for each in messages if "hidden" in each or "secret-" in each or "'qkms'" in each]
     assert (await problem_of(at.log_in(ISSUER.token(**good), issuer_id="other")))[0] == "issuer"
-    short = jwt.encode({}, ISSUER.key, "ES256")
+    short = jwt.encode({}, jwt.Key.load(ISSUER.key, "ES256"))
     messages.append((await refusal(at.log_in("", issuer_id=short)))[2])
     assert (await at.log_in(ISSUER.token(aud=["other", "qkms"], nbf=now + 30, **good))).principal == PRINCIPAL
 

@@ -40,7 +40,7 @@ class Clock:
 class LockingKme:
     """Locks its store, then asks the KME of the `other` end. Gives no answer if that one has done the same."""
 
-    other: "LockingKme"
+    other: LockingKme
 
     def __init__(self, clock: Clock, peer_sae: str) -> None:
         self.peer_sae = peer_sae

@@ -40,7 +40,7 @@ class Shares:
             key = join_share_texts(self._held[header.recovery_set_id])
             secret = key.secret if header.has_secret else b""
             unwrap_file_key(key.private, header.sealed_file_key, header.cluster_id, key.set_id, secret)
-        except (KeyError, SealedRejected):
+        except KeyError, SealedRejected:
             self._breach(f"no stored shares open a backup of {header.node_id}")
 
     def _check_ledger(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
@@ -59,7 +59,7 @@ class Shares:
             envelope = pb.RecoverableRoot(epoch=root.epoch, sealed=root.recovery_sealed)
             try:
                 _unwrap_root(envelope, CLUSTER_ID, join_share_texts(self._held[present]))
-            except (KeyError, SealedRejected):
+            except KeyError, SealedRejected:
                 self._breach(f"{after}, no stored shares open root epoch {root.epoch}")
 
     def _breach(self, problem: str) -> None:

@@ -36,7 +36,7 @@ class Site:
     process: Process
     kme: Kme
 
-    def __init__(self, runtime: Runtime, settings: Settings, connect: Callable[["Site", str], Transport]) -> None:
+    def __init__(self, runtime: Runtime, settings: Settings, connect: Callable[[Site, str], Transport]) -> None:
         self.name = settings.kme.id
         self.kme_of = {sae.id: sae.kme for sae in settings.saes}
         """The KME of each node in this one's network."""

@@ -3,12 +3,10 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from qkms_chaos.simulation.cluster.qkd.site import Site
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
-
-T = TypeVar("T")
 
 MAX_LATENCY_S = 0.004
 PEER_LOSS = 0.4
@@ -29,7 +27,7 @@ class Wire:
         self.key_requested = asyncio.Event()
         """Set whenever a request that moves keys reaches a KME."""
 
-    async def exchange(
+    async def exchange[T](
         self, origin: Site | str, target: Site, operation: str, handle: Callable[[], Awaitable[T]]
     ) -> T:
         """Runs `handle` in the KME of `target`, for another KME or for the node named `origin`.
@@ -77,7 +75,7 @@ def _has(condition: str, origin: Site | str, target: Site) -> bool:
     return bool(target.conditions.get((condition, origin.name)) or origin.conditions.get((condition, target.name)))
 
 
-async def _respond(site: Site, pending: "asyncio.Future[T | None]", handle: Callable[[], Awaitable[T]]) -> None:
+async def _respond[T](site: Site, pending: asyncio.Future[T | None], handle: Callable[[], Awaitable[T]]) -> None:
     """Like aiohttp's handlers, this goes on when the caller gives up."""
     response = await handle()
     site.requests.pop(pending, None)

@@ -36,7 +36,7 @@ class CryptoPort:
         self._listener = listener
         self._callers: dict[tuple[str, bytes], Caller] = {}
 
-    def service(self, call: ServerCall) -> "CryptoPort":
+    def service(self, call: ServerCall) -> CryptoPort:
         """Returns the handler of a call."""
         call.is_at_crypto_port = True
         return self

@@ -132,7 +132,7 @@ class Transport:
             self.servers.pop(server.name, None)
             server.break_calls(silently=silently)
 
-    def _create_server(self, **_: object) -> "Server":
+    def _create_server(self, **_: object) -> Server:
         self._created.setdefault(self.runtime.current.name, []).append(server := Server(self))
         return server
 

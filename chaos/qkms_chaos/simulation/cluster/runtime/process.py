@@ -4,11 +4,9 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from qkms_chaos.simulation.disk import Disk
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False)
@@ -37,7 +35,7 @@ class Process:
         self._context.run(CURRENT.set, self)
         machine.disk.dead = False
 
-    def spawn(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         """Starts a task in this process."""
         return self._loop.create_task(work, name=name, context=self._context.copy())
 

@@ -88,7 +88,7 @@ class Changes:
             try:
                 async with service.cancel_randomly():
                     done = await change(request_id=request)
-            except (TimeoutError, OutcomeUnknown):
+            except TimeoutError, OutcomeUnknown:
                 self._cluster.runtime.reach("an outcome is unknown")
                 continue
             except QkmsError as error:

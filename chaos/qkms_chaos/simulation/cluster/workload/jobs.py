@@ -5,7 +5,6 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 from uuid import uuid4
 
 from qkms_chaos.simulation.cluster.cluster import Cluster
@@ -13,8 +12,6 @@ from qkms_client import QkmsError
 from qkms_client.errors import Conflict, IllegalTransition, RequestIdReused
 
 CALL_S = 3.0
-
-T = TypeVar("T")
 
 
 class Job:
@@ -49,7 +46,7 @@ class Job:
             await self._step("rotate the root", kms.rotate_root, lambda done: done.expected_epoch)
         await self._step("rotate again", partial(kms.rotate_key, key), lambda done: done.version.version)
 
-    async def _step(self, name: str, call: Callable[..., Awaitable[T]], describe: Callable[[T], int]) -> int:
+    async def _step[T](self, name: str, call: Callable[..., Awaitable[T]], describe: Callable[[T], int]) -> int:
         runtime = self._cluster.runtime
         request = self._ids.setdefault(name, str(uuid4()))
         try:

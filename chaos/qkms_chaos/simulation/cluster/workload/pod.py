@@ -67,7 +67,7 @@ class Platform:
         """Returns what a pod would find in its token file now."""
         end = EPOCH_S + (-_YEARS_S if self._faults else _YEARS_S)
         claims = {"iss": URL, "aud": AUDIENCE, "sub": "pod", "exp": end}
-        return "" if any(self._faults) else jwt.encode(claims, self._key, "EdDSA")
+        return "" if any(self._faults) else jwt.encode(claims, jwt.Key.load(self._key, "EdDSA"))
 
     def connect(self, *nodes: str, **settings: Any) -> AsyncClient:
         """Creates a client that logs in at these nodes. `settings`: further fields of Profile."""

@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
-from typing import TypeVar
 
 from qkms.pki.development import Identity
 from qkms_chaos.simulation.cluster.checks.uses import Action, Use, judge_error, judge_result
@@ -21,8 +20,6 @@ from qkms_client.types.secret import Decrypted
 
 APP = Identity("service", "app")
 CONTEXT = {"table": "customers"}
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -182,7 +179,7 @@ class Service:
             if opened.plaintext != chosen.plaintext:
                 self.cluster.runtime.breach("ciphertexts-decrypt", f"{use}: returned another plaintext")
 
-    async def _call(self, use: Use, call: Awaitable[T]) -> T | None:
+    async def _call[T](self, use: Use, call: Awaitable[T]) -> T | None:
         """Returns the result; None after an error, which it judges."""
         try:
             async with self.cancel_randomly():

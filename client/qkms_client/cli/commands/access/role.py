@@ -121,7 +121,7 @@ def list_roles(settings: Settings) -> None:
         _show_roles(settings, list(client.list_roles()))
 
 
-def _confirm_principals(client: "Client", principals: Sequence[str], policies: Sequence[str]) -> None:
+def _confirm_principals(client: Client, principals: Sequence[str], policies: Sequence[str]) -> None:
     """Asks if a deny may miss a mistyped principal. An allow that misses it does no harm."""
     doubts = [doubt for each in principals if not check_principal(each) and (doubt := doubt_principal(each))]
     found = (_read_rules(client, each) for each in policies)
@@ -129,7 +129,7 @@ def _confirm_principals(client: "Client", principals: Sequence[str], policies: S
         confirm(f"The role's denies may miss their principal: {'; '.join(doubts)}", "correct it, or give --yes")
 
 
-def _read_rules(client: "Client", policy: str) -> Sequence[Rule] | None:
+def _read_rules(client: Client, policy: str) -> Sequence[Rule] | None:
     try:
         return client.get_policy(policy).rules
     except UNREADABLE:
@@ -137,7 +137,7 @@ def _read_rules(client: "Client", policy: str) -> Sequence[Rule] | None:
 
 
 def _review_role(
-    client: "Client", role_id: str, principals: Sequence[str], policies: Sequence[str], hint: str, *, yes: bool
+    client: Client, role_id: str, principals: Sequence[str], policies: Sequence[str], hint: str, *, yes: bool
 ) -> None:
     name = f"roles/{role_id.removeprefix('roles/')}"
     review(

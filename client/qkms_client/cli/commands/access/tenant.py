@@ -1,6 +1,6 @@
 """`qkms tenant` and `qkms grant`: quotas, and temporary delegation of permissions."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 from uuid import UUID, uuid4
@@ -11,7 +11,7 @@ from qkms.cli.parameters import Duration
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.access_warnings import warn_about_context_keys, warn_about_principals
-from qkms_client.cli.options import Command, Settings
+from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain_fields, print_json, print_lines, print_table, warn
 from qkms_client.cli.pairs import LabelName
 from qkms_client.cli.periods import Period
@@ -56,7 +56,7 @@ def grant() -> None:
     """
 
 
-def _quotas(command: Command) -> Command:
+def _quotas[Command: Callable[..., Any]](command: Command) -> Command:
     for option in (
         click.option("--max-keys", type=click.IntRange(0), default=0, help="Maximum number of keys. 0: no limit."),
         click.option(
@@ -262,7 +262,7 @@ def _show_tenants(settings: Settings, tenants: list[Tenant], *, single: bool = F
     print_table(("tenant", "keys", "versions", "sessions", "principals", *_SETTINGS), rows)
 
 
-def _show_change(settings: Settings, client: "Client", tenant: Tenant, given: Mapping[str, Any]) -> None:
+def _show_change(settings: Settings, client: Client, tenant: Tenant, given: Mapping[str, Any]) -> None:
     """Shows a stored tenant and, if the command has set a rule, the keys that break its rules."""
     warn_about_principals(tenant.name, tenant.principals)
     if tenant.max_sessions and not tenant.principals:
@@ -282,7 +282,7 @@ def _show_change(settings: Settings, client: "Client", tenant: Tenant, given: Ma
         print_lines("", "None of the keys that you may list breaks the rules.")
 
 
-def _find_broken_rules(client: "Client", tenant: Tenant) -> dict[str, tuple[str, ...]] | None:
+def _find_broken_rules(client: Client, tenant: Tenant) -> dict[str, tuple[str, ...]] | None:
     """Returns the broken rules by key id, or None if they are unknown. The tenant is stored by now in any case."""
     try:
         found = client.list_keys(tenant=tenant.tenant_id, breaks_rules=True, page_size=500)

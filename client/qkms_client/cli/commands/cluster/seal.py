@@ -178,7 +178,7 @@ def _unseal(
         except UnsealRejected as error:
             failed[secret] = node
             refusal = error
-        except (OutcomeUnknown, SealUnusable):  # the token may have counted a wrong attempt
+        except OutcomeUnknown, SealUnusable:  # the token may have counted a wrong attempt
             failed.update(dict.fromkeys(attempts, node))
             raise
     raise refusal

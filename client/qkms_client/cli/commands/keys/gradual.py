@@ -23,7 +23,7 @@ def rotate_gradually(settings: Settings, key: str, expected_primary: int | None,
             try:
                 staged = client.list_versions(key, states=[VersionState.PRE_ACTIVATION])
                 current = client.get_key(key)
-            except (KeyDeleted, KeyNotFound):
+            except KeyDeleted, KeyNotFound:
                 if not begun.replayed:
                     raise
                 return None

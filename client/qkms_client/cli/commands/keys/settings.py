@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -18,7 +18,6 @@ from qkms_client.cli.widening.review import Risk, review
 from qkms_client.descriptions.key_updates import is_due_at_once, list_dropped_labels, surprises_verifiers
 from qkms_client.types import Key
 
-F = TypeVar("F", bound=Callable[..., Any])
 Option = Callable[[Any], Any]
 
 _LABELS = Risk("This drops labels", "may lose labels")
@@ -38,12 +37,12 @@ class Setting:
     value: Callable[[Any], object] = lambda given: given
 
 
-def create_options(command: F) -> F:
+def create_options[F: Callable[..., Any]](command: F) -> F:
     """Adds the settings that a new key can have."""
     return _with([setting.create for setting in SETTINGS], command)
 
 
-def update_options(command: F) -> F:
+def update_options[F: Callable[..., Any]](command: F) -> F:
     """Adds the settings that can change, and options that empty a list."""
     return _with([*(setting.update for setting in SETTINGS), *_CLEARS.values()], command)
 
@@ -101,7 +100,7 @@ def _review_period(name: str, read: Callable[[], Key], wanted: Mapping[str, Any]
     review(name, read, compare, hint, yes=yes, risk=_SIGNATURES)
 
 
-def _with(added: list[Option | None], command: F) -> F:
+def _with[F: Callable[..., Any]](added: list[Option | None], command: F) -> F:
     for option in reversed(added):
         command = command if option is None else option(command)
     return command

@@ -40,7 +40,7 @@ def show_key(settings: Settings, key: Key) -> None:
         print_table(list(COLUMNS), [list_cells(key)])
 
 
-def show_changed_key(settings: Settings, client: "Client", key: Key) -> None:
+def show_changed_key(settings: Settings, client: Client, key: Key) -> None:
     """Prints the result of a change. That lacks what other records say about the key, so it reads those.
 
     JSON is the result alone, so that a repeated request prints the same even if the key has changed since.

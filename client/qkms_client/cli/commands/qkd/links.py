@@ -1,7 +1,6 @@
 """`qkms links`: state, history and alarms of the quantum links."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import click
 
@@ -19,8 +18,6 @@ from qkms_client.descriptions.links import format_rate, name_alarm, percent
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Link, LinkAlarm, LinkState
-
-Found = TypeVar("Found")
 
 FIGURES = ("qber", "baseline", "bit/s", "eskr", "drawn", "stored", "fill", "empty at")
 COLUMNS = ("node", "peer", "kme", "state", *FIGURES, "alarms")
@@ -150,7 +147,7 @@ def reset_baseline(settings: Settings, node: str, peer: str, kme: str) -> None:
         )
 
 
-def collect_from_nodes(
+def collect_from_nodes[Found](
     client: Client, node: str | None, settings: Settings, ask: Callable[..., Sequence[Found]]
 ) -> tuple[list[Found], bool]:
     """Calls one node or all; returns the results and whether any responded. Raises the error of `node`."""

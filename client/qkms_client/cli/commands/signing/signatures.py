@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -19,10 +19,8 @@ from qkms_client.consistency import Consistency
 from qkms_client.flows.crypto.signing import HASHES, MAX_SALT_BYTES, PADDINGS
 from qkms_client.types import Verification
 
-Command = TypeVar("Command", bound=Callable[..., Any])
 
-
-def signature_options(command: Command) -> Command:
+def signature_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds the options that signing and verifying must agree on."""
     for option in (
         click.option(

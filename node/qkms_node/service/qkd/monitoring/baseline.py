@@ -55,7 +55,7 @@ class Baseline(msgspec.Struct, frozen=True):
         """Whether the link is in its first hour, and has had fewer than this many readings."""
         return self.readings < readings and self.start_s is not None and abs(time_s - self.start_s) < LEARNING_S
 
-    def with_sample(self, qber: float, time_s: float) -> "Baseline":
+    def with_sample(self, qber: float, time_s: float) -> Baseline:
         """Returns the baseline after one more sample with a normal QBER."""
         if not self.count:
             return Baseline(qber, 1, time_s, start_s=time_s, readings=1, reading=qber, reading_s=time_s)
@@ -71,7 +71,7 @@ class Baseline(msgspec.Struct, frozen=True):
         noise = self.noise + weight * (abs(qber - (self.reading or qber)) - self.noise)
         return replace(after, noise=noise, readings=self.readings + 1, reading=qber, reading_s=time_s)
 
-    def with_history(self, qbers: Iterable[float]) -> "Baseline":
+    def with_history(self, qbers: Iterable[float]) -> Baseline:
         """Adds the noise to the baseline of an earlier release. The median ignores the jumps of past taps."""
         steps = [step for before, after in pairwise(qbers) if (step := abs(after - before)) > 0]
         if self.readings or not self.count or len(steps) < NOISE_READINGS:

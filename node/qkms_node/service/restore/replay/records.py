@@ -3,14 +3,12 @@
 from array import array
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 
 from qkms.audit import AuditBroken, Head, follow, head_of, number_of
 from qkms_qkd.unreadable import UNREADABLE
-
-T = TypeVar("T")
 
 MAX_TIME_MS = 2**45
 Number = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME_MS)]
@@ -38,7 +36,7 @@ class Mutation(msgspec.Struct, frozen=True):
         digits = self.resource.partition("/versions/")[2]
         return int(digits) if digits.isascii() and digits.isdigit() and len(digits) <= 10 else 0
 
-    def read_detail(self, kind: type[T]) -> T | None:
+    def read_detail[T](self, kind: type[T]) -> T | None:
         """Returns the detail, if there is one. Raises AuditBroken if no node can have written it."""
         try:
             return None if self.detail is None else msgspec.convert(self.detail, kind)

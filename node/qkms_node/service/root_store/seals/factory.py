@@ -4,7 +4,6 @@ import threading
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from qkms.errors import InvalidInput
 from qkms.fs import lookup
@@ -22,8 +21,6 @@ from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.passphrase import PassphraseSeal
 from qkms_node.service.root_store.seals.pin_file import PinFile
 from qkms_node.service.root_store.seals.seal import PinRejected, Seal, SealError, SealRejected, SecretNeeded
-
-Result = TypeVar("Result")
 
 
 class SealFactory:
@@ -109,7 +106,7 @@ class SealFactory:
             case "peers":
                 raise AssertionError("nothing is sealed in mode peers")
 
-    def use_pin(self, pin: bytes, log_in: Callable[[bytes], Result]) -> Result:
+    def use_pin[Result](self, pin: bytes, log_in: Callable[[bytes], Result]) -> Result:
         """Calls `log_in` with `pin`; if that is empty, with the configured one. Raises SealError."""
         if pin:
             return log_in(pin)

@@ -107,7 +107,7 @@ class TokenSeal:
             worker.send(step, args)
             self._wait(worker, silence)
             value, failure = worker.receive()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             raise silence(f"the library of {self._where} has crashed at the login; check the token") from None
         if failure is not None:
             raise failure
@@ -156,7 +156,7 @@ class TokenSeal:
                 self._wait(worker)
                 value, error = worker.receive()
                 self._overdue = False
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 raise SessionLost(f"the library of {self._where} has crashed") from None
         # Libraries disagree on the error code for a lost session. This session has worked before, so any failure
         # but a rejection counts as its loss.
@@ -192,5 +192,5 @@ def _read_wrapped_key(data: bytes) -> bytes:
 def _read_key_id(folder: Path | None) -> bytes:
     try:
         return bytes.fromhex((folder / KEY_ID_NAME).read_text()) if folder else b""
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return b""

@@ -77,7 +77,7 @@ class PassphraseSeal:
 def _choose_salt(earlier: bytes) -> bytes:
     try:
         return read_header(earlier)[0].salt
-    except (SealError, InvalidInput):
+    except SealError, InvalidInput:
         return secrets.token_bytes(SALT_BYTES)
 
 

@@ -273,7 +273,7 @@ def handshake(node: Recorder, stranger: ssl.SSLSocket) -> None:
     def done() -> bool:
         try:
             stranger.do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             return False
         return True
 
@@ -288,7 +288,7 @@ def closed(stranger: ssl.SSLSocket) -> bool:
     try:
         while stranger.recv(4096):
             continue
-    except (ssl.SSLWantReadError, BlockingIOError):
+    except ssl.SSLWantReadError, BlockingIOError:
         return False
     except OSError:
         return True

@@ -41,7 +41,7 @@ sys.stdin.read()
 class Listener:
     """A gRPC server in a process, and handshakes with it."""
 
-    def __init__(self, material: Material, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, material: Material, process: subprocess.Popen[str]) -> None:
         assert process.stdout is not None
         self.process = process
         self._port = int(process.stdout.readline())

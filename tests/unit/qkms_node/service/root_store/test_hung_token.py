@@ -28,7 +28,7 @@ def wait_ended(pid):
     def probe():
         try:
             state = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return
         if state != "Z":
             raise NotYet("it runs")

@@ -66,7 +66,7 @@ def workers(parent=None):
 def proc(pid, name):
     try:
         return Path(f"/proc/{pid}/{name}").read_text()
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return ""
 
 

@@ -45,7 +45,7 @@ def written() -> Notes:
 class Tampering:
     """A wire that alters frames of one type on their way to the other end."""
 
-    def __init__(self, end: Transport, form: type[Message], which: int, change: "Change") -> None:
+    def __init__(self, end: Transport, form: type[Message], which: int, change: Change) -> None:
         self._end = end
         self._form = form
         self._left = which
