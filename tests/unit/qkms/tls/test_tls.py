@@ -128,6 +128,10 @@ CASES = {
     "other host": case(GOOD, AS_CLIENT, host="other.site.example"),
     "common name only": case(issue(ROOT, HOST), BOTH),
     "common name beside another name": case(issue(ROOT, HOST, dns("other.example")), AS_CLIENT),
+    "common name beside a URI": case(
+        issue(ROOT, HOST, x509.SubjectAlternativeName([x509.UniformResourceIdentifier("spiffe://a/b")])), BOTH
+    ),
+    "name in capitals": case(issue(ROOT, "leaf", dns(HOST.upper())), BOTH),
     "wildcard": case(issue(ROOT, "leaf", dns("*.site.example")), BOTH),
     "wildcard for two labels": case(issue(ROOT, "leaf", dns("*.site.example")), AS_CLIENT, host=f"a.{HOST}"),
     "partial wildcard": case(issue(ROOT, "leaf", dns("k*.site.example")), AS_CLIENT),
@@ -311,6 +315,12 @@ def test_both_ends_learn_why_a_handshake_failed():
     assert server.peer is None
     with pytest.raises(tls.TlsError, match="alert certificate expired"):
         client.receive(server.drain())
+
+
+def test_a_name_constraint_holds_for_a_host_in_the_common_name():
+    constrained = issue(ROOT, "ca", CA, x509.NameConstraints([x509.DNSName("other.example")], None))
+    assert accepts(dial(), serve(issue(MIDDLE, HOST)))
+    assert not accepts(dial(), serve(issue(constrained, HOST)))
 
 
 def test_changed_record_ends_the_session():
