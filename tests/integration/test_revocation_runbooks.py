@@ -101,8 +101,13 @@ def test_stolen_and_lost_certificates(tmp_path):
             "qkms audit query calls --node node-1 --principal spiffe://example/node/node-1"
         )
         assert "registered: serial" in shell.run("qkms cert register shop/shop.pem")
-        inventory = shell.run(runbook("The inventory"))
-        assert len(re.findall(rf"^{ADMIN} +\w+ +valid ", inventory, re.MULTILINE)) == 1
+
+        def require_one_administrator():  # A node reports a first use within a second.
+            inventory = shell.run(runbook("The inventory"))
+            if len(re.findall(rf"^{ADMIN} +\w+ +valid ", inventory, re.MULTILINE)) != 1:
+                raise NotYet(inventory)
+
+        wait_for("the new certificate in the inventory", require_one_administrator, 30)
         shell.require_shown(PAGE, "A stolen administrator certificate", "A lost administrator", "The inventory")
 
         cluster.operator = cleanup.enter_context(Client.from_profile(profile))

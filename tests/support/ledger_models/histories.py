@@ -43,7 +43,9 @@ class HistoriesInAnyOrder(LedgerMachine):
         self.kept = self.kept | {key_id: (*self.kept.get(key_id, ()), number)}
 
     @rule()
+    @precondition(lambda self: self.world.time_ms >= TODAY_MS)
     def copy_the_ledger(self):
+        """Every restore of a copy from 1970 would start at MAX_BY_CLOCK. Its certificates would have expired."""
         self.copies.append((list(snapshot(self.world.state)), self.kept))
 
     @rule(later_ms=st.sampled_from((3_600_000, 0)))
@@ -51,7 +53,7 @@ class HistoriesInAnyOrder(LedgerMachine):
         self.pass_time(max(later_ms, TODAY_MS - self.world.time_ms))
 
     @rule(data=st.data(), alone=st.booleans())
-    @precondition(lambda self: self.copies and self.world.time_ms >= TODAY_MS)
+    @precondition(lambda self: self.copies)
     def lose_and_recover(self, data, alone):
         rows, self.kept = data.draw(st.sampled_from(self.copies))
         now_ms = self.pass_time(2_000_000)

@@ -203,6 +203,12 @@ class TransitInAnyOrder(LedgerMachine):
         if self.do(c.DisableMount(request(), path), refusal, changes=path in self.mounts).changed:
             del self.mounts[path]
 
+    @rule()
+    def disable_a_mount_in_use(self):
+        """Separate steps reach this refusal too rarely."""
+        self.create("team:a")
+        self.disable("team")
+
     @invariant()
     def agrees_with_the_model(self):
         state = self.world.state
