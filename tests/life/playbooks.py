@@ -97,7 +97,8 @@ def edit_settings(site, host, old, new):
 
 def kill_during_pip(site, host, name):
     """Cuts a host's power as soon as pip has written this name into site-packages, and boots it again."""
-    site.run(f"until compgen -G '{PACKAGES}/{name}'; do sleep 0.01; done; sudo pkill -STOP -x pip", on=host)
+    wait = f"until compgen -G '{PACKAGES}/{name}'; do ((SECONDS < 300)); sleep 0.01; done"
+    site.run(f"{wait}; sudo pkill -STOP -x pip", on=host)
     site.control("cut", host)
     site.control("boot", host)
 
