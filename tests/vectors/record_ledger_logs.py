@@ -2,7 +2,7 @@
 
 A plugin of pytest, run once in a checkout of the release whose logs are wanted:
 
-    PYTHONPATH=tests/vectors pytest -p record_ledger_logs tests/unit/qkms_node/ledger --hypothesis-seed=1
+    PYTHONPATH=tests/vectors pytest -p record_ledger_logs tests/unit/qkms_node/ledger
 
 It keeps as few logs as have every command with every outcome that was met, in `ledger-COMMIT.json.xz`.
 """

@@ -13,9 +13,9 @@ from qkms_dev.cluster.process import Process
 
 ROOT = Path(__file__).parents[3]
 UV = shutil.which("uv") or str(ROOT / ".tools/bin/uv")
-LAST = "a5aed4a"
-"""The commit of the last release, 0.12.0."""
-LAST_CLUSTER_VERSION = 20
+LAST = "4c8fea4"
+"""The commit of the last release, 0.13.0."""
+LAST_CLUSTER_VERSION = 21
 
 
 def install(commit: str = "c338fb7") -> Path:
