@@ -2,9 +2,12 @@
 
 from ledgers.ledger_world import HOUR_MS, NODES, request, seeded
 from qkms.audit import Head
+from qkms.v1 import cluster_pb2 as pb
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import restore, snapshot
+from qkms_node.service.restore.draft import Draft
+from qkms_node.service.restore.later import is_needed
 from qkms_node.service.restore.replay.records import Tail
 from qkms_node.service.restore.replay.run import is_relevant, replay
 
@@ -67,3 +70,18 @@ def change_key(world, draw):
             world.stage_version()
         case _:
             world.do(draw.choice(steps))
+
+
+def go_back(backup, world, *, lines=None, skipped=()):
+    """Returns the draft of a restore to just after a backup, compared with the world's last state.
+
+    `lines` are the audit records that have reached the folder. By default, all have.
+    """
+    options = pb.RestoreOptions(has_audit=True, skip_records=skipped)
+    options.until.FromMilliseconds(backup.time_ms + 1)
+    tail = Tail(Head(backup.audit_length, backup.audit_head), is_needed)
+    tail.extend(world.state.audit if lines is None else lines)
+    draft = Draft(restore(snapshot(backup)), tail, options, world.time_ms)
+    draft.compare(save(world))
+    assert not missing_record(draft.state)
+    return draft

@@ -19,7 +19,7 @@ class ConfigureKey(Mutation, frozen=True, tag="configure_key"):
     FACTS = Facts(
         since=9,
         room=Room.REQUEST,
-        restore=Restore.MAY_RESTRICT,
+        restore=Restore.DEFENCE,
         safeguard=Safeguard.CHECKED,
         detail=("changes", "exportable", "allow_plaintext_backup"),
     )

@@ -20,5 +20,5 @@ class ChangeObject(Mutation, frozen=True, tag="change_object"):
         return {"restrictions": self.record.restrictions, "is_note": bool(self.request.forget)}
 
     FACTS = Facts(
-        since=9, room=Room.REQUEST, restore=Restore.MAY_RESTRICT, safeguard=Safeguard.NONE, detail=_select_detail
+        since=9, room=Room.REQUEST, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=_select_detail
     )

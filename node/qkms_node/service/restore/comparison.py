@@ -5,7 +5,7 @@ compromise is permanent, so it counts wherever it is found. Other differences ne
 parted: a token that only the restored state has was revoked if it is from before that point, and is new otherwise.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from msgspec import to_builtins
@@ -21,27 +21,28 @@ from qkms_node.ledger.keys.discarding import original_id
 from qkms_node.ledger.keys.internal import INTERNAL
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
-from qkms_node.ledger.kmip.records import Restrictions
+from qkms_node.ledger.keys.widening import OF_KMIP, list_widened, read_settings
 from qkms_node.ledger.roots.exposure import find_exposed_epoch, get_exposure, is_recorded
 from qkms_node.ledger.sessions.records import SessionState
 from qkms_node.ledger.state import State
 from qkms_node.service.restore.leftovers import LOST_NODE
+from qkms_node.service.restore.replay.keys import describe_setting
 from qkms_node.service.restore.replay.narrowing import narrow_policy, narrow_role
 
 _RESTART_MS = 2_000
 """A fork point this close to the start of its history is not trusted. It dates from after the election that
 followed the loss."""
 _ENDED = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
-_STRICTER_IF_HIGHER = ("min_decrypt", "min_encrypt", "required_grade", "refuse_relays", "deletion_protection")
-_STRICTER_IF_LOWER = ("allow_leases", "allow_older_versions", "allow_compromised_decrypt", "max_staleness_ms")
-_STRICTER_IF_SET = ("required_context", "max_qber", "creator")
-_KMIP_LIMITS = ("usage", "process_start_s", "protect_stop_s", "deactivate_s", "sensitive", "extractable")
 
 
 class Withdrawal(NamedTuple):
     """A difference, with the method, resource and detail of the audit record that would cause it.
 
-    `time_ms` is 0 if the state does not tell the time. For a deny, `ban` has the role and the policy.
+    Attributes:
+        time_ms: It is 0 if the state does not tell the time.
+        ban: For a deny, the role and the policy.
+        settings: For a setting of a key, its name and its value in the other state.
+        update_ms: For a narrowed role or policy, the time of its last change.
     """
 
     method: str
@@ -51,6 +52,8 @@ class Withdrawal(NamedTuple):
     principal: str = ""
     detail: dict[str, Any] | None = None
     ban: tuple[RoleRecord, PolicyRecord] | None = None
+    settings: Mapping[str, Any] = {}
+    update_ms: int = 0
 
 
 class _Fork(NamedTuple):
@@ -152,10 +155,10 @@ def _compare_access(own: State, other: State, fork: _Fork) -> Iterator[Withdrawa
             yield Withdrawal("update_issuer", name, "changed", theirs.update_ms, detail=detail)
     for name, policy, theirs in pair("policies"):
         if narrow_policy(theirs, policy) != policy:
-            yield Withdrawal("update_policy" if theirs else "delete_policy", name, "narrowed or deleted")
+            yield _build_narrowing("policy", name, theirs)
     for name, role, theirs in pair("roles"):
         if narrow_role(theirs, role, own.policies)[0] != role:
-            yield Withdrawal("update_role" if theirs else "delete_role", name, "narrowed or deleted")
+            yield _build_narrowing("role", name, theirs)
     for name, role in other.roles.items():
         for policy in filter(None, map(other.policies.get, role.policies)):
             if (fork.precedes(role) or fork.precedes(policy)) and any(x.effect == "deny" for x in policy.rules):
@@ -165,6 +168,12 @@ def _compare_access(own: State, other: State, fork: _Fork) -> Iterator[Withdrawa
     for path, mount in own.mounts.items():
         if path not in other.mounts and mount.create_ms <= fork.time_ms:
             yield Withdrawal("disable_mount", f"mounts/{path}", "disabled")
+
+
+def _build_narrowing(kind: str, name: str, theirs: PolicyRecord | RoleRecord | None) -> Withdrawal:
+    if theirs is None:
+        return Withdrawal(f"delete_{kind}", name, "deleted")
+    return Withdrawal(f"update_{kind}", name, "narrowed", update_ms=theirs.update_ms)
 
 
 def _compare_key(own: State, other: State, key: KeyRecord, fork: _Fork) -> Iterator[Withdrawal]:
@@ -178,19 +187,25 @@ def _compare_key(own: State, other: State, key: KeyRecord, fork: _Fork) -> Itera
         return
     if theirs.disabled and not key.disabled:
         yield Withdrawal("disable_key", name, "disabled")
-    if stricter := ", ".join(_list_stricter(key, theirs)):
-        yield Withdrawal("update_key", name, f"restricted by {stricter}")
+    for setting in list_widened(theirs, key):
+        if setting == "exportable":  # only KMIP's `extractable` turns it off
+            continue
+        value = read_settings(theirs)[setting]
+        found = Withdrawal("update_key", name, describe_setting(setting, value), settings={setting: value})
+        if setting in OF_KMIP:
+            found = found._replace(method="change_object", detail={"restrictions": {setting: to_builtins(value)}})
+        yield found
     for number in iterate_numbers(own, key.key_id):
         resource = f"{name}/versions/{number}"
         version = own.versions[key.key_id, number]
-        if _is_revoked(theirs, number, other.time_ms) and not _is_revoked(key, number, other.time_ms):
+        if number in (theirs.revoked or ()) and number not in (key.revoked or ()):
             yield Withdrawal("deactivate_version", resource, "deactivated")
-        found = other.versions.get((theirs.key_id, number))
-        if found is None or found.create_ms != version.create_ms or version.state in _ENDED:
+        later = other.versions.get((theirs.key_id, number))
+        if later is None or later.create_ms != version.create_ms or version.state in _ENDED:
             continue
-        if found.state in _ENDED:
+        if later.state in _ENDED:
             yield Withdrawal("destroy_version", resource, "destroyed")
-        elif found.state is VersionState.SUSPENDED and version.state < VersionState.SUSPENDED:
+        elif later.state is VersionState.SUSPENDED and version.state < VersionState.SUSPENDED:
             yield Withdrawal("disable_version", resource, "disabled")
 
 
@@ -199,20 +214,3 @@ def _list_keys(state: State, key_id: str) -> Iterator[KeyRecord]:
     name = original_id(key_id)
     yield from filter(None, (state.keys.get(name), state.tombstones.get(name)))
     yield from (state.keys[each] for each in state.keys.after("", f"{name}~"))
-
-
-def _is_revoked(key: KeyRecord, number: int, time_ms: int) -> bool:
-    return number in (key.revoked or ()) or bool(key.kmip and key.kmip.restrictions.is_deactivated(time_ms / 1000))
-
-
-def _list_stricter(own: KeyRecord, other: KeyRecord) -> Iterator[str]:
-    for name in (*_STRICTER_IF_HIGHER, *_STRICTER_IF_LOWER, *_STRICTER_IF_SET):
-        old = getattr(own, name) or 0
-        new = getattr(other, name) or 0
-        if new != old and (new if name in _STRICTER_IF_SET else (new > old) == (name in _STRICTER_IF_HIGHER)):
-            yield f"{name} = {new}"
-    if own.kmip and other.kmip:
-        for name in _KMIP_LIMITS:
-            new = getattr(other.kmip.restrictions, name)
-            if new not in (getattr(own.kmip.restrictions, name), getattr(Restrictions(), name)):
-                yield f"KMIP's {name} = {new}"

@@ -40,8 +40,10 @@ DEFENCES = (
     "key",
     "policy",
     "role",
+    "deactivate",
+    "minimum",
 )
-KINDS = (*DEFENCES, "destroy", "deactivate", "minimum")
+KINDS = (*DEFENCES, "destroy")
 
 
 def do(world, command):
@@ -88,7 +90,7 @@ def prepare(world, kind, name):
         "destroy": c.DestroyVersion(*target, first, 0),
         "deactivate": c.DeactivateVersion(*target, first),
         "key": c.DisableKey(*target),
-        "minimum": c.UpdateKey(*target, c.KeyChanges(min_decrypt=first + 1, min_encrypt=first + 1)),
+        "minimum": c.UpdateKey(*target, c.KeyChanges(min_decrypt=first + 1)),
     }[kind]
 
     def is_usable(state):

@@ -1,0 +1,40 @@
+"""The command cannot import the ledger, so it has a comparison of its own, which must agree."""
+
+from dataclasses import replace as with_fields
+from datetime import timedelta
+from itertools import product
+
+import pytest
+from msgspec.structs import replace
+
+from ledgers.ledger_world import seeded
+from qkms_client import Grade, Key
+from qkms_client.cli.widening.limits import KEY_RESTRICTIONS, compare_key
+from qkms_node.ledger.commands import KeyChanges
+from qkms_node.ledger.keys.widening import OF_KEY, list_widened
+
+KEY = Key("keys/a", "AES_256_GCM", 1, 1, None, Grade.UNSPECIFIED, timedelta(), {}, "", 0)
+GRADES = (Grade.UNSPECIFIED, Grade.PQC, Grade.QKD, Grade.QKD_PQC)
+SETTINGS = {
+    "required_context": ("required_context", {each: each for each in ((), ("a",), ("b",), ("a", "b"))}),
+    "required_grade": ("required_grade", dict(zip(GRADES, range(4), strict=True))),
+    "max_qber": ("max_qber", {each: each for each in (0.0, 0.02, 0.05)}),
+    "max_staleness": ("max_staleness_ms", {timedelta(seconds=each): each * 1000 for each in (0, 5, 30)}),
+    "min_decrypt_version": ("min_decrypt", {each: each for each in range(4)}),
+    "min_encrypt_version": ("min_encrypt", {each: each for each in range(4)}),
+}
+"""By the client's name: the ledger's name, and each value in both forms."""
+
+
+@pytest.mark.parametrize("name", KEY_RESTRICTIONS)
+def test_the_command_and_the_ledger_agree_on_what_widens(name):
+    field, values = SETTINGS[name]
+    record = seeded().create().key
+    for old, new in product(values, repeat=2):
+        widened = list_widened(replace(record, **{field: values[old]}), replace(record, **{field: values[new]}))
+        assert bool(widened) == any(compare_key(with_fields(KEY, **{name: old}), {name: new})), (old, new)
+
+
+def test_each_setting_of_a_key_is_compared_or_allows_nothing():
+    neutral = {"labels", "label_changes", "rotation_period_ms", "prefer_qkd", "lead_time_ms"}
+    assert set(KeyChanges.__struct_fields__) - OF_KEY.keys() == neutral
