@@ -42,7 +42,7 @@ MUTATIONS_GENESIS = hashlib.sha256(labels.lp(labels.AUDIT_MUTATIONS)).digest()
 """head_0 of the chain in the ledger."""
 
 DISABLED_CODES = ("VERSION_DISABLED", "KEY_DISABLED")
-"""The codes of a call that needs a disabled version. Nodes record each such call, and `keys retire` finds them."""
+"""The codes of a call that needs a disabled version. Nodes record each such call."""
 
 DETAIL_PART = "detail_part"
 """The method of the records that follow a mutation whose arguments are too long for its own record."""

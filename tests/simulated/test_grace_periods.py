@@ -54,7 +54,7 @@ async def test_a_version_stays_while_a_service_asks_a_follower_for_it(sim):
             with pytest.raises(errors.VersionDestroyed):
                 await service.decrypt("payroll", ciphertext)
     assert read_state(sim) is VersionState.DESTROY_SCHEDULED
-    assert await list_needed(sim) == ["keys/payroll/versions/1"]
+    assert await list_needed(sim) == ["keys/payroll/versions/1"] * 3, "every node has it from the ledger"
 
     await asyncio.sleep(12)
     assert read_state(sim) is VersionState.DESTROYED
@@ -96,3 +96,21 @@ async def test_the_time_in_which_a_cluster_waits_for_its_passphrase_does_not_cou
     await sim.unseal(host.name)
     await asyncio.sleep(5)
     assert read_state(sim) is VersionState.DESTROY_SCHEDULED
+
+
+@simulated(policy="pqc_only")
+async def test_a_needed_version_is_still_reported_after_a_restart(sim):
+    ciphertext = await encrypt_and_rotate(sim)
+    await sim.operator.destroy_version("payroll", 1)
+    with pytest.raises(errors.VersionDestroyed):
+        await sim.operator.decrypt("payroll", ciphertext)
+    await asyncio.sleep(5)
+    for host in sim.members:
+        await host.stop()
+    for host in sim.members:
+        host.start()
+    await asyncio.sleep(10)
+    assert await list_needed(sim) == ["keys/payroll/versions/1"] * 3
+    await sim.operator.restore_version("payroll", 1)
+    await asyncio.sleep(5)
+    assert await list_needed(sim) == []

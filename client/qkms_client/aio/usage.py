@@ -58,15 +58,21 @@ class AsyncUsageCalls(AsyncRunner):
         wanted = ListUsageRequest(key_id=key_id, version=version or 0, prefix=prefix, principal=principal)
         return await self._run(flows.fetch_usage(self._shared, wanted, since, limit, timeout))
 
-    async def last_uses(self, keys: Iterable[str | Key], *, timeout: float | None = None) -> LastUses:
+    async def last_uses(
+        self, keys: Iterable[str | Key], *, earlier: LastUses | None = None, timeout: float | None = None
+    ) -> LastUses:
         """Returns when each of these keys was last used, by anybody and in any version. See `key_usage`.
 
         Args:
             keys: The keys, or their ids.
+            earlier: The result for the previous part of a long list. The members that did not respond then are
+                not asked again.
         """
         if isinstance(keys, str):
             raise TypeError("keys must be a list of keys, not one id")
-        return await self._run(flows.fetch_last_uses(self._shared, list(map(_read_id, keys)), timeout))
+        members = earlier.coverage.members if earlier else ()
+        survey = flows.Survey(silent={each.node: each.problem for each in members if each.since is None})
+        return await self._run(flows.fetch_last_uses(self._shared, list(map(_read_id, keys)), timeout, survey))
 
     async def busiest_callers(
         self, *, method: str = "", limit: int = 10, timeout: float | None = None

@@ -35,11 +35,13 @@ class MemberCoverage:
     Attributes:
         since: The member has counted every call from this time on. It is None if the member did not respond.
         problem: Why its calls are unknown, wholly or in part. It is empty otherwise.
+        until: The member's time when it was asked. It is None if it did not respond, or runs 0.13.0.
     """
 
     node: str
     since: datetime | None
     problem: str = ""
+    until: datetime | None = None
 
 
 @frozen

@@ -8,8 +8,9 @@ A revoked credential is a caller of its own, so that a thief and the service tha
 other's refusals.
 
 Signed requests of AWS KMS always get their own record: one principal stands for all callers in AWS, and only the
-record's metadata names them. So do calls for a disabled key or version: a count names no key, so `keys retire`
-would take the version for unused. Only a caller that may use the key gets those refusals.
+record's metadata names them. So does every permitted call for a key version, unless it was only throttled: a count
+names no key, so `keys usage` would take the version for unused. Such a caller could cause as many records with
+calls that succeed.
 """
 
 from collections import Counter
@@ -29,6 +30,7 @@ OTHERS = "others"
 # Calls with these codes were served or may have had an effect.
 _NO_REFUSAL = frozenset({"OK", "STREAMING", "CANCELLED", "OUTCOME_UNKNOWN", "INTERNAL", "HTTP_200"})
 _ALWAYS_RECORDED = _NO_REFUSAL.union(DISABLED_CODES)
+_KEPT_OUT = frozenset({"PERMISSION_DENIED", "RATE_LIMITED", "RESOURCE_EXHAUSTED"})
 
 _Alike = tuple[str, str, str, str]
 
@@ -43,7 +45,7 @@ class Refusals:
 
     def counts(self, record: Mapping[str, Any]) -> bool:
         """Whether the call is only counted, so that its record must be left out. Call `due` first."""
-        if record["code"] in _ALWAYS_RECORDED or ("metadata" in record and record.get("listener") == "xks"):
+        if _needs_own_record(record):
             return False
         if not self._end_ms:
             self._end_ms = record["time_ms"] + PERIOD_MS
@@ -76,3 +78,10 @@ class Refusals:
         self._of_caller.clear()
         self._counted.clear()
         return told
+
+
+def _needs_own_record(record: Mapping[str, Any]) -> bool:
+    if record["code"] in _ALWAYS_RECORDED or ("metadata" in record and record.get("listener") == "xks"):
+        return True
+    is_permitted = record["code"] not in _KEPT_OUT and all(each[2] for each in record.get("decisions", ()))
+    return is_permitted and bool(record.get("versions"))

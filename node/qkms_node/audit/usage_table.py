@@ -2,6 +2,7 @@
 
 The table is derived from the log of calls, but outlives that log's budget. Every write also stores up to which
 record the calls are counted, so that no crash can count one twice. Every method blocks, and raises sqlite3.Error.
+Of those errors, a plain DatabaseError means that the file's content cannot be trusted.
 """
 
 import sqlite3
@@ -35,9 +36,8 @@ INSERT INTO uses VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (key, version, prin
     calls = calls + excluded.calls, failed = failed + excluded.failed
 """
 _SELECT = """
-SELECT * FROM uses
-WHERE (key, version, principal, method) > (?, ?, ?, ?) AND key <= ? AND (? IN (0, version) OR version = 0)
-    AND principal GLOB ?
+SELECT *, (? IN (0, version) OR version = 0) AND principal GLOB ? FROM uses
+WHERE (key, version, principal, method) > (?, ?, ?, ?) AND key <= ?
 ORDER BY key, version, principal, method LIMIT ?
 """
 
@@ -90,12 +90,20 @@ class UsageTable:
     def read_progress(self) -> Progress | None:
         """Returns how far the calls are counted, or None if the table is new."""
         with self._open() as database:
-            found = database.execute("SELECT length, digest, since_ms FROM progress").fetchone()
-        return found and Progress(Head(found[0], found[1]), found[2])
+            return _read_progress(database)
 
-    def add(self, rows: Iterable[Addition], progress: Progress) -> Progress:
-        """Adds calls, and returns the stored progress. That begins later if old rows had to make room."""
+    def require_progress(self, expected: Progress) -> None:
+        """Raises DatabaseError if the file was deleted or replaced since it had this progress."""
         with self._open() as database:
+            _require_progress(database, expected)
+
+    def add(self, rows: Iterable[Addition], before: Progress | None, progress: Progress) -> Progress:
+        """Adds the calls that follow `before`, and returns the stored progress.
+
+        That begins later than `progress` if old rows had to make room.
+        """
+        with self._open() as database:
+            _require_progress(database, before)
             # In the order of the keys, each page is read once. Comparing whole rows would take five times as long.
             added = database.executemany(_ADD, sorted(rows, key=itemgetter(0))).rowcount
             if self._most_rows is None or self._most_rows + added > self.max_rows:
@@ -122,13 +130,15 @@ class UsageTable:
             database.executemany("INSERT INTO removals VALUES (?, ?, ?)", new)
             return dict(database.execute("SELECT node, max(time_ms) FROM removals GROUP BY node"))
 
-    def select(self, wanted: Wanted, after: Position | None, limit: int) -> list[Row]:
-        """Returns up to `limit` rows in order."""
+    def select(self, wanted: Wanted, after: Position | None, limit: int) -> tuple[list[Row], Position | None]:
+        """Scans up to `limit` rows in order. Returns the wanted ones, and where to continue if any are left."""
         start = max(after or ("", -1, "", ""), (wanted.key_id or wanted.prefix, -1, "", ""))
         last = wanted.key_id or wanted.prefix + "\x7f"  # key ids are ASCII
         pattern = wanted.principal.replace("[", "[[]").replace("?", "[?]") or "*"
         with self._open() as database:
-            return list(map(Row._make, database.execute(_SELECT, (*start, last, wanted.version, pattern, limit))))
+            scanned = database.execute(_SELECT, (wanted.version, pattern, *start, last, limit)).fetchall()
+        rows = [Row(*fields) for *fields, is_wanted in scanned if is_wanted]
+        return rows, scanned[-1][:4] if len(scanned) == limit else None
 
     def find_last_uses(self, key_ids: Sequence[str]) -> list[int]:
         """Returns the time of the last call for each key, or 0."""
@@ -138,6 +148,7 @@ class UsageTable:
 
     def delete(self) -> None:
         """Deletes a damaged file. Raises OSError."""
+        self._most_rows = None
         for name in (f"{FILE_NAME}-journal", FILE_NAME):
             (self.folder / name).unlink(missing_ok=True)
 
@@ -156,3 +167,13 @@ class UsageTable:
             database.executescript(_SCHEMA)
             with database:
                 yield database
+
+
+def _read_progress(database: sqlite3.Connection) -> Progress | None:
+    found = database.execute("SELECT length, digest, since_ms FROM progress").fetchone()
+    return found and Progress(Head(found[0], found[1]), found[2])
+
+
+def _require_progress(database: sqlite3.Connection, expected: Progress | None) -> None:
+    if _read_progress(database) != expected:
+        raise sqlite3.DatabaseError("the file was deleted or replaced while it was in use")

@@ -131,6 +131,7 @@ class AuditServiceServicer:
 
     def ListUsage(self, request, context):
         """Lists who has used which key version at the responding node, by key, version, principal and method.
+        Any page may be short or empty, and each has its own `coverage`.
 
         Kind: read, without secrets.
         Action: `keys.usage`; the response has only the keys on which the caller has it.

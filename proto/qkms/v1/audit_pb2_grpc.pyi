@@ -76,6 +76,7 @@ class AuditServiceStub:
     """
     ListUsage: _grpc.UnaryUnaryMultiCallable[_audit_pb2.ListUsageRequest, _audit_pb2.ListUsageResponse]
     """Lists who has used which key version at the responding node, by key, version, principal and method.
+    Any page may be short or empty, and each has its own `coverage`.
 
     Kind: read, without secrets.
     Action: `keys.usage`; the response has only the keys on which the caller has it.
@@ -148,6 +149,7 @@ class AuditServiceAsyncStub(AuditServiceStub):
     """
     ListUsage: _aio.UnaryUnaryMultiCallable[_audit_pb2.ListUsageRequest, _audit_pb2.ListUsageResponse]  # type: ignore[assignment]
     """Lists who has used which key version at the responding node, by key, version, principal and method.
+    Any page may be short or empty, and each has its own `coverage`.
 
     Kind: read, without secrets.
     Action: `keys.usage`; the response has only the keys on which the caller has it.
@@ -247,6 +249,7 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_audit_pb2.ListUsageResponse, _abc.Awaitable[_audit_pb2.ListUsageResponse]]:
         """Lists who has used which key version at the responding node, by key, version, principal and method.
+        Any page may be short or empty, and each has its own `coverage`.
 
         Kind: read, without secrets.
         Action: `keys.usage`; the response has only the keys on which the caller has it.

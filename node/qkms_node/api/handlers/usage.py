@@ -1,5 +1,7 @@
 """Implements the methods of AuditService that tell who uses which key, and who calls most."""
 
+import secrets
+
 import msgspec
 
 from qkms.v1 import audit_pb2 as pb
@@ -16,6 +18,8 @@ from qkms_node.service.audit.usage_counter import Coverage
 from qkms_node.service.ledger.freshness import STALE_OK
 from qkms_qkd.unreadable import UNREADABLE
 
+MAX_HIDDEN = 1_000
+
 
 class UsageHandlers(Handlers):
     """The operations on a node's usage figures."""
@@ -26,6 +30,8 @@ class UsageHandlers(Handlers):
     def __init__(self, usage: Usage, headers: Headers) -> None:
         self._usage = usage
         self._headers = headers
+        self._hidden: dict[str, Position] = {}
+        """The latest positions that no page token may show, each by the random text that stands for it."""
 
     @read("keys.usage", cost=fields.estimate_page)
     async def ListUsage(self, caller: Caller, request: pb.ListUsageRequest) -> pb.ListUsageResponse:
@@ -38,8 +44,12 @@ class UsageHandlers(Handlers):
             key_id, request.version, _check("prefix", request.prefix), _check("principal", request.principal)
         )
         size = fields.page_size(request.page_size)
-        rows, coverage = await self._usage.page(caller.principal, wanted, _parse_position(request), size)
-        last = msgspec.json.encode(rows[-1][:4]).decode() if len(rows) == size else ""
+        text = paging.after(request, request.page_token)
+        after = self._hidden.get(text) or _parse_position(text)
+        rows, end, coverage = await self._usage.page(caller.principal, wanted, after, size)
+        last = ""
+        if end is not None:
+            last = msgspec.json.encode(end).decode() if rows and rows[-1][:4] == end else self._hide(end)
         return pb.ListUsageResponse(
             header=self._headers.make(STALE_OK),
             usage=[
@@ -84,6 +94,14 @@ class UsageHandlers(Handlers):
             since_time=timestamp(since_ms),
         )
 
+    def _hide(self, position: Position) -> str:
+        """Returns a stand-in for a position, which may name another tenant's key and its caller."""
+        if len(self._hidden) >= MAX_HIDDEN:
+            del self._hidden[next(iter(self._hidden))]
+        text = secrets.token_hex(16)
+        self._hidden[text] = position
+        return text
+
 
 def _check(field: str, pattern: str) -> str:
     if len(pattern) > MAX_PATTERN:
@@ -93,20 +111,22 @@ def _check(field: str, pattern: str) -> str:
     return pattern
 
 
-def _parse_position(request: pb.ListUsageRequest) -> Position | None:
-    if not (text := paging.after(request, request.page_token)):
+def _parse_position(text: str) -> Position | None:
+    if not text:
         return None
     try:
         position: Position = msgspec.json.decode(text, type=Position)
     except UNREADABLE:
         position = ("", -1, "", "")
     if not 0 <= position[1] < 2**32:
-        raise InvalidField("page_token", "is invalid; use the next_page_token of a response")
+        raise InvalidField("page_token", "is invalid or has expired; start again without a token")
     return position
 
 
 def _encode_coverage(coverage: Coverage) -> pb.UsageCoverage:
-    message = pb.UsageCoverage(since_time=timestamp(coverage.since_ms), problem=coverage.problem)
+    message = pb.UsageCoverage(
+        since_time=timestamp(coverage.since_ms), until_time=timestamp(coverage.until_ms), problem=coverage.problem
+    )
     for node_id, time_ms in coverage.removals.items():
         message.removed_members[node_id].FromMilliseconds(time_ms)
     return message

@@ -5,6 +5,7 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from qkms_node.ledger.commands import ConfigureKey, Outcome, SetCertificateChain, TrimKey
+from qkms_node.ledger.keys.grace import forget_waits
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, TransitRecord, VersionState
 from qkms_node.ledger.keys.rules import check_changes, touch, with_changes, with_next_rotation
@@ -105,6 +106,7 @@ def trim(state: State, key: KeyRecord, least: int, grace_ms: int) -> Outcome:
         version = state.versions[key.key_id, number]
         if version.state is not scheduled and next_state(version.state, Step.SCHEDULE_DESTROY):
             state.versions[key.key_id, number] = replace(version, state=scheduled, destroy_ms=destroy_ms)
+            forget_waits(state, key.key_id, number)
             schedule_erasure(state, key.key_id, number, grace_ms)
     return touch(state, replace(key, transit=replace(key.transit, min_available=least)))
 

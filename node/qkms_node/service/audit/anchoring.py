@@ -126,6 +126,14 @@ class Anchorer:
             command = RegisterAuditKey(self.node_id, public.key_id, public.ed25519, public.mldsa65)
             await self._proposer.execute(command)
 
+    async def find_doubt(self) -> str:
+        """Returns why the chain may lack calls that this node has served, as after its disk was rolled back."""
+        try:
+            await self._compare_with_last_anchor()
+        except (QkmsError, OSError) as error:
+            return f"it cannot confirm that its audit log is whole ({error})"
+        return ""
+
     async def _compare_with_last_anchor(self) -> None:
         """Checks once after a start that the chain was not truncated before its last anchor."""
         if self._compared:

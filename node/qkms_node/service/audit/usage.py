@@ -2,8 +2,9 @@
 
 import asyncio
 import sqlite3
-from collections.abc import Callable, Sequence
-from functools import cache, partial
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from functools import cache, partial, reduce
 
 import structlog
 
@@ -22,14 +23,28 @@ PERIOD_S = 60.0
 PAUSE_S = 0.5
 """The time between two steps through the log, which leaves most of the CPU to calls."""
 ROWS_AT_ONCE = 1_000
+READS_PER_PAGE = 20
+"""A page ends after this many reads, even if the caller may see none of their rows."""
 MAX_BUSIEST = 1_000
 CLOCK_MARGIN_MS = 60_000
 
 
 class Usage:
-    """The use cases of the usage table. Methods raise QkmsError."""
+    """The use cases of the usage table. Methods raise QkmsError.
 
-    def __init__(self, guard: Guard, store: LedgerStore, counter: UsageCounter, work: WorkQueue) -> None:
+    Args:
+        find_doubt: Returns why the log of calls may be incomplete, or an empty text.
+    """
+
+    def __init__(
+        self,
+        guard: Guard,
+        store: LedgerStore,
+        counter: UsageCounter,
+        work: WorkQueue,
+        find_doubt: Callable[[], Awaitable[str]],
+    ) -> None:
+        self._find_doubt = find_doubt
         self._guard = guard
         self._store = store
         self._counter = counter
@@ -46,28 +61,36 @@ class Usage:
 
     async def page(
         self, principal: str, wanted: Wanted, after: Position | None, limit: int
-    ) -> tuple[list[Row], Coverage]:
-        """Returns the next `limit` rows that the principal may see. Fewer rows end the list."""
+    ) -> tuple[list[Row], Position | None, Coverage]:
+        """Returns up to `limit` rows that the principal may see, and where to continue unless the list has ended.
+
+        That position may be of a row which the principal must not see.
+        """
         self._guard.require(principal, ACTION, wanted.key_id)
         with self._store.view() as state:
             if wanted.version and wanted.key_id in state.keys:
                 state.version(wanted.key_id, wanted.version)
         find_start = cache(partial(self._find_start, principal))
         found: list[Row] = []
-        while True:
-            query = partial(UsageTable.select, wanted=wanted, after=after, limit=ROWS_AT_ONCE)
-            rows, coverage = await self._read(principal, query)
+        coverages = []
+        position = after
+        for _ in range(READS_PER_PAGE):
+            query = partial(UsageTable.select, wanted=wanted, after=position, limit=ROWS_AT_ONCE)
+            (rows, position), coverage = await self._read(principal, query)
+            coverages.append(coverage)
             found += (
                 row for row in rows if (start := find_start(row.key_id)) is not None and row.last_ms >= start
             )
-            if len(found) >= limit or len(rows) < ROWS_AT_ONCE:
+            if len(found) >= limit:
+                del found[limit:]
+                position = found[-1][:4]
+            if len(found) == limit or position is None:
                 break
-            after = rows[-1][:4]
         if wanted.key_id and not found and after is None:  # a misspelt key must not look unused
             with self._store.view() as state:
                 if wanted.key_id not in state.tombstones:
                     state.key(wanted.key_id)
-        return found[:limit], coverage
+        return found, position, await self._add_doubt(reduce(Coverage.intersect, coverages))
 
     def may_see_all(self, principal: str, prefix: str) -> bool:
         """Whether the principal may see the usage of all keys with this prefix."""
@@ -78,7 +101,8 @@ class Usage:
         self._guard.require(principal, ACTION)
         starts = {each: start for each in key_ids if (start := self._find_start(principal, each)) is not None}
         times, coverage = await self._read(principal, lambda table: table.find_last_uses(list(starts)))
-        return {each: ms if ms >= starts[each] else 0 for each, ms in zip(starts, times, strict=True)}, coverage
+        last = {each: ms if ms >= starts[each] else 0 for each, ms in zip(starts, times, strict=True)}
+        return last, await self._add_doubt(coverage)
 
     async def list_busiest(self, principal: str, method: str) -> tuple[list[tuple[str, str, int, int]], int]:
         """Returns principals and methods with their recent calls and failures, and when that period began."""
@@ -103,6 +127,9 @@ class Usage:
     def _list_removals(self) -> list[tuple[str, int]]:
         with self._store.view() as state:
             return [(name, each.revision) for name, each in state.former_members.items() if not each.witness]
+
+    async def _add_doubt(self, coverage: Coverage) -> Coverage:
+        return replace(coverage, problem=coverage.problem or await self._find_doubt())
 
     async def _read[T](self, principal: str, query: Callable[[UsageTable], T]) -> tuple[T, Coverage]:
         try:

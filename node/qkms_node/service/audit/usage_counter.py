@@ -46,12 +46,19 @@ class Coverage:
 
     Attributes:
         since_ms: It has every call from this time on, unless there is a `problem`.
+        until_ms: The node's time when it was asked.
         removals: When this node first saw that each former member was removed.
     """
 
     since_ms: int
+    until_ms: int
     problem: str = ""
     removals: dict[str, int] = field(default_factory=dict)
+
+    def intersect(self, later: Coverage) -> Coverage:
+        """Returns what a result covers that was put together from this read and a later one."""
+        since_ms = max(self.since_ms, later.since_ms)
+        return Coverage(since_ms, self.until_ms, self.problem or later.problem, later.removals)
 
 
 class UsageCounter:
@@ -96,12 +103,15 @@ class UsageCounter:
     def _read[T](
         self, removals: Iterable[tuple[str, int]], query: Callable[[UsageTable], T]
     ) -> tuple[T, Coverage]:
-        since_ms = self._update()
+        until_ms = self._now_ms()
+        progress = self._update()
         problem = "it is still counting the calls in its audit log" if self.is_behind else ""
         if self._calls.failure:
             problem = f"its audit log is failing ({self._calls.failure})"
         removed = self._table.note_removals(removals, self._now_ms())
-        return query(self._table), Coverage(since_ms, problem, removed)
+        result = query(self._table)
+        self._table.require_progress(progress)
+        return result, Coverage(progress.since_ms, until_ms, problem, removed)
 
     def _take_tally(self) -> None:
         with self._recent_lock:
@@ -120,8 +130,8 @@ class UsageCounter:
             while not 0 <= now_ms - self._recent[0][1] < RECENT_MS:
                 self._recent.popleft()
 
-    def _update(self) -> int:
-        """Takes one step, and returns since when the table is complete."""
+    def _update(self) -> Progress:
+        """Takes one step, and returns the table's progress."""
         self.is_behind = False
         self._take_tally()
         with self._recent_lock:
@@ -141,9 +151,9 @@ class UsageCounter:
                 since_ms = min((first_ms for first_ms, _, _ in tally.counts.values()), default=self._now_ms())
                 since_ms = max(since_ms, tally.gap_ms)
             if progress != Progress(tally.end, since_ms):
-                progress = self._table.add(_list_rows(tally), Progress(tally.end, since_ms))
+                progress = self._table.add(_list_rows(tally), progress, Progress(tally.end, since_ms))
         assert progress is not None
-        return progress.since_ms
+        return progress
 
     def _count_log(self, progress: Progress | None, end: Head) -> Progress:
         """Counts the next records of the log, at most up to `end`."""
@@ -160,7 +170,7 @@ class UsageCounter:
         # Without a last record that fits, nothing tells which calls are missing.
         gap_ms = reading.tally.gap_ms if reading.head == end else min(self._now_ms(), self._recent[0][0])
         since_ms = max(gap_ms, progress.since_ms if progress else 0)
-        return self._table.add(_list_rows(reading.tally), Progress(end, since_ms))
+        return self._table.add(_list_rows(reading.tally), progress, Progress(end, since_ms))
 
 
 @dataclass

@@ -193,6 +193,7 @@ ACCESS: dict[str, _Access | str] = {
     "revocations": "they only end access",
     "tenants": "they only hold quotas",
     **dict.fromkeys(("keys", "versions", "mounts", "chains", "graces", "wrappings", "tombstones"), _BY_RULES),
+    **dict.fromkeys(("suspensions", "postponements"), _BOOKKEEPING),
     **dict.fromkeys(("sessions", "sae_keys"), _FOR_PARTIES),
     **dict.fromkeys(("roots", "nodes", "member_settings", "handovers", "declarations", "attachments"), _FOR_NODES),
     **dict.fromkeys(("requests", "audit_keys", "anchors", "former_members", "cluster_versions"), _BOOKKEEPING),

@@ -2,23 +2,28 @@
 
 import json
 import sys
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from one_node.operator_commands import qkms as qkms
 from one_node.operator_commands import server as server
-from qkms.v1.audit_pb2 import ListUsageRequest
-from qkms_client import AuditChain, Client, Rule
+from qkms.base64_text import decode_url_safe
+from qkms_client import AuditChain, Client, Rule, errors
 from qkms_client.cli import audit_printing
 from qkms_client.cli.commands.keys.usage import LastUseColumn
 from qkms_client.descriptions.usage import describe_last_use
 from qkms_client.flows.audit import usage as flows
+from qkms_client.flows.crypto import lease_book
 from qkms_client.testing import MemoryServer
 from qkms_client.types.usage import Coverage, LastUses
 from qkms_node.api.handlers import usage as handlers
+from qkms_node.audit.refusals import ONE_BY_ONE
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.access import audit_detail
+from qkms_node.service.audit import usage as service
+from qkms_node.service.audit.usage_counter import UsageCounter
 
 pytestmark = pytest.mark.slow
 
@@ -72,10 +77,9 @@ def test_a_mistake_does_not_look_unused(qkms, used):
 
 
 @pytest.mark.parametrize("position", ["{", "[]", '["pay", -1, "", ""]', f'["pay", {2**70}, "", ""]'])
-def test_a_forged_page_token_is_refused(monkeypatch, position):
-    monkeypatch.setattr(handlers.paging, "after", lambda *_: position)
+def test_a_forged_page_token_is_refused(position):
     with pytest.raises(InvalidField, match="page_token"):
-        handlers._parse_position(ListUsageRequest())
+        handlers._parse_position(position)
 
 
 def test_pages_add_up(admin, used, monkeypatch):
@@ -84,6 +88,76 @@ def test_pages_add_up(admin, used, monkeypatch):
     assert admin.key_usage().uses == whole
     assert admin.last_uses(["idle", "pay"]).times == {"idle": None, "pay": max(each.last_time for each in whole)}
     assert admin.key_usage(since=whole[0].last_time + timedelta(hours=1)).uses == ()
+
+
+def test_a_problem_of_any_page_is_one_of_the_result(admin, used, monkeypatch):
+    read = UsageCounter.read
+
+    def recount_once(*arguments):
+        monkeypatch.setattr(UsageCounter, "read", read)
+        result, coverage = read(*arguments)
+        return result, replace(coverage, problem="it is still counting")
+
+    for module, name in ((service, "ROWS_AT_ONCE"), (flows, "_PAGE")):
+        monkeypatch.setattr(module, name, 1)
+        monkeypatch.setattr(UsageCounter, "read", recount_once)
+        assert "still counting" in admin.key_usage().coverage.unknown[0]
+    monkeypatch.setattr(UsageCounter, "read", recount_once)
+    assert admin.last_uses(["pay", "idle"]).coverage.complete_since is None
+
+
+def test_a_page_ends_after_a_bounded_scan_and_its_token_names_no_foreign_key(monkeypatch):
+    monkeypatch.setattr(service, "ROWS_AT_ONCE", 1)
+    monkeypatch.setattr(service, "READS_PER_PAGE", 2)
+    tokens = []
+    make_token = handlers.paging.token
+    monkeypatch.setattr(handlers.paging, "token", lambda *given: tokens.append(make_token(*given)) or tokens[-1])
+    rules = [Rule(actions=["keys.create", "crypto.*"]), Rule(actions=["keys.usage"], keys=["pay.*"])]
+    with MemoryServer(rules) as server, server.client("payments") as kms:
+        for key in (*(f"other.{number}" for number in range(6)), "pay.cards"):
+            kms.encrypt(kms.create_key(key), b"data")
+        assert [each.key_id for each in kms.key_usage().uses] == ["pay.cards"]
+    assert len(tokens) == 3
+    assert not any(b"other." in decode_url_safe(token) for token in tokens)
+
+
+def test_a_job_is_listed_for_every_key_that_refuses_it(server, admin):
+    keys = [admin.create_key(f"key-{number}") for number in range(ONE_BY_ONE + 5)]
+    with Client(server.profile("job")) as job:
+        for key in keys:
+            old = admin.encrypt(key, b"data")
+            admin.rotate_key(key)
+            admin.update_key(key, min_decrypt_version=2)
+            with pytest.raises(errors.VersionTooOld):
+                job.decrypt(key, old)
+    assert [each.failed for each in admin.key_usage(principal="*/job").uses] == [1] * len(keys)
+
+
+def test_ended_and_evicted_leases_report_their_uses_without_counting_as_calls(server, admin, monkeypatch):
+    monkeypatch.setattr(lease_book, "MAX_LEASES", 2)
+    monkeypatch.setattr("qkms_client.sync.leasing.REPORT_S", 30)
+    admin.create_key("pay", allow_leases=True)
+    with Client(server.profile("shop")) as shop:
+        for customer in "abc":
+            shop.leased_key("pay").encrypt(b"data", context={"customer": customer})
+        admin.rotate_key("pay")
+        admin.disable_version("pay", 1)
+    assert [(each.calls, each.failed) for each in admin.key_usage("pay", 1).uses] == [(3, 0)]
+    records = admin.query_audit(AuditChain.CALLS, method="*LeaseKey")
+    assert sum(each.encrypted for each in records) == 3
+
+
+def test_a_refused_renewal_is_no_call_for_the_version(server, admin, monkeypatch):
+    monkeypatch.setattr(lease_book, "RENEW_SHARE", 0)
+    for key in ("pay", "other"):
+        admin.create_key(key, allow_leases=True)
+    with Client(server.profile("shop")) as shop:
+        shop.leased_key("pay").encrypt(b"data")
+        admin.disable_version("pay", 1)
+        shop.leased_key("other").encrypt(b"data")
+        shop._wait_for_background(30)
+    assert list(admin.query_audit(AuditChain.CALLS, code="VERSION_DISABLED"))
+    assert [each.failed for each in admin.key_usage("pay").uses] == [0]
 
 
 @pytest.mark.parametrize("command", ["retire", "destroy"])

@@ -71,3 +71,15 @@ def test_invented_tokens_share_one_allowance() -> None:
     for number in range(ONE_BY_ONE + 5):
         refusals.counts(refusal | {"credential": f"tokens/{number}"})
     assert refusals.due(1, at_once=True) == [refusal | {"count": 5}]
+
+
+def test_a_permitted_call_for_a_version_has_its_own_record_unless_it_is_throttled() -> None:
+    def is_ever_counted(code: str, is_allowed: bool = True) -> bool:
+        refusals = Refusals()
+        asked = {"versions": ("keys/a/versions/1",), "decisions": [("crypto.decrypt", "a", is_allowed, "")]}
+        return any(refusals.counts(record(0, code=code) | asked) for _ in range(2 * ONE_BY_ONE))
+
+    for code in ("VERSION_TOO_OLD", "VERSION_DESTROYED", "VERSION_COMPROMISED", "VERSION_STAGED"):
+        assert not is_ever_counted(code)
+    assert is_ever_counted("RATE_LIMITED")
+    assert is_ever_counted("NO_QUORUM", is_allowed=False)

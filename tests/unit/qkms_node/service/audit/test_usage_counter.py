@@ -39,7 +39,7 @@ class Node:
         await self.log.write([{name: value for name, value in record.items() if value is not None}] * times)
 
     def read(self, **wanted):
-        rows, self.coverage = self.counter.read([], lambda table: table.select(Wanted(**wanted), None, 100))
+        (rows, _), self.coverage = self.counter.read([], lambda table: table.select(Wanted(**wanted), None, 100))
         return rows
 
     def count(self):
@@ -200,3 +200,21 @@ async def test_a_denied_call_is_no_use_whatever_its_code(node, is_restarted):
     if is_restarted:
         node.start()
     assert node.read() == []
+
+
+@pytest.mark.parametrize("step", ["read_progress", "add", "note_removals"])
+async def test_a_table_that_is_deleted_during_a_read_is_counted_again(node, monkeypatch, step):
+    await node.call(times=3)
+    node.read()
+    await node.call(times=2)
+    node.start()
+    original = getattr(UsageTable, step)
+
+    def delete_afterwards(*arguments):
+        monkeypatch.setattr(UsageTable, step, original)
+        result = original(*arguments)
+        (node.folder / FILE_NAME).unlink()
+        return result
+
+    monkeypatch.setattr(UsageTable, step, delete_afterwards)
+    assert node.count() == 5
