@@ -40,10 +40,11 @@ def test_no_recovery_loses_what_the_backup_folder_has(tmp_path):
 
         alone = "qkms-node continue-alone --config example/node-3/node.toml"
         assert re.search("log ends with entry.*will refuse", shell.run(alone, status=1), re.DOTALL)
-        assert "--yes --ignore-newer-backups" in shell.run(f"{alone} --yes", status=1)
+        assert "--yes --ignore-newer-backups" in shell.run(f"{alone} --yes --ignore-unreadable-backups", status=1)
         shell.require_shown("operate/recovery.md", BEHIND)
         [anyway] = read_blocks("operate/recovery.md", BEHIND)
-        assert "now the only member" in shell.run(by_hand(anyway, "example/node-3/node.toml").splitlines()[0])
+        steps = shell.run(by_hand(anyway, "example/node-3/node.toml").splitlines()[0])
+        assert "qkms cluster replace node-1 node-1 --ca FOLDER" in steps
 
         shell.run(SERVE, "safe/node-1")
         shell.wait_until("qkms status", "node-1 bootstraps no new cluster, because .*backups has changes")

@@ -409,10 +409,10 @@ def test_two_voters_are_restarted_only_if_the_outage_is_accepted(site):
     site.write_inventory((NODE_3, ""))
     assert "qkms_accept_outage" in site.refuse("upgrade", RESTART)
     site.run("mv monitor away")
-    output = site.play("upgrade", RESTART, "-e qkms_accept_outage=true")
+    assert "--json" in site.refuse("upgrade", RESTART, "-e qkms_accept_outage=true")
     site.run("mv away monitor")
+    output = site.play("upgrade", RESTART, "-e qkms_accept_outage=true")
     assert list_changed(output) == ["node-1", "node-2"]
-    assert "WARNING: qkms status does not reach node-1" in output
 
 
 def test_a_witness_is_installed_without_an_index_after_two_failures_and_restarted(site):

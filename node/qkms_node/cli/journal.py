@@ -35,8 +35,8 @@ A broken network or a firewall looks the same from here. For a drill, use `qkms-
 3. Keep a copy of its data folder. Run this again with --yes, and start the node. It is
    then a cluster of one, and its audit log shows the removal of the others. If it lacks the root, it serves
    keys only after `qkms recovery open`, which needs the recovery shares.
-4. Bring back each other node in a new folder: qkms cluster replace OLD NEW. For that, --yes adds a section
-   [enrol] to this node's configuration if it has none."""
+4. Bring back each other node in a new folder: qkms cluster replace OLD NEW --ca FOLDER. For that, --yes adds a
+   section [enrol] to this node's configuration if it has none."""
 
 _NO_RETURN = """\
 Keep this node at its address: the old nodes stop serving when they reach it there. Where they cannot, or run a
@@ -104,10 +104,19 @@ def accept_loss(data_dir: Path, *, confirmed: bool, of_witness: bool = False) ->
 @click.option(
     "--ignore-newer-backups",
     is_flag=True,
-    help="Continue although the backup folder has changes that this node lacks, or cannot be read.",
+    help="Give up the changes that the backup folder has, and this node lacks. The folder is not read.",
+)
+@click.option(
+    "--ignore-unreadable-backups",
+    is_flag=True,
+    help="Continue although the backup folder is lost or hangs. Newer changes in it still stop the command.",
 )
 def continue_alone_command(
-    config_file: Path | None, yes: bool, take_over: bool, ignore_newer_backups: bool
+    config_file: Path | None,
+    yes: bool,
+    take_over: bool,
+    ignore_newer_backups: bool,
+    ignore_unreadable_backups: bool,
 ) -> None:
     """Make this node the only member, after a majority was lost for good.
 
@@ -119,13 +128,19 @@ def continue_alone_command(
     """
     path = find_config(config_file)
     config = load_config(path)
-    print(continue_alone(config, confirmed=yes, takes_over=take_over, ignores_backups=ignore_newer_backups))
+    waived = {"ignores_backups": ignore_newer_backups, "ignores_unreadable": ignore_unreadable_backups}
+    print(continue_alone(config, confirmed=yes, takes_over=take_over, **waived))
     if config.enrol is None:
         print(add_enrol_section(path, config))
 
 
 def continue_alone(
-    config: Config, *, confirmed: bool, takes_over: bool = False, ignores_backups: bool = False
+    config: Config,
+    *,
+    confirmed: bool,
+    takes_over: bool = False,
+    ignores_backups: bool = False,
+    ignores_unreadable: bool = False,
 ) -> str:
     """Makes this stopped node the only member; returns the result as a message.
 
@@ -146,20 +161,29 @@ def continue_alone(
                 asyncio.run(failover.require_lost_quorum(config, survivor))
             members = ", ".join(sorted(log.members))
             warning = _ALONE_WARNING.format(index=log.index, term=log.term, members=members)
-            newer = "" if takes_over or ignores_backups else failover.explain_newer_backups(config, survivor)
+            newer = ""
+            if not (takes_over or ignores_backups):
+                newer = failover.explain_newer_backups(config, survivor, ignores_unreadable=ignores_unreadable)
             refusal = [f"\nWith --yes alone, this command will refuse, because {newer}"] if newer else []
             raise NotChanged("\n".join([warning, *doubtful, *refusal]))
         state = losses.compute_state(survivor)
         signers = [other for other in list_unknown_cas(state) if other != me]
+        signing = {other for other, settings in state.member_settings.items() if "signing" in settings.duties}
         asyncio.run(
             failover.fail_over(
-                config, survivor, takes_over=takes_over, ignores_backups=ignores_backups, revision=state.revision
+                config,
+                survivor,
+                takes_over=takes_over,
+                ignores_backups=ignores_backups,
+                ignores_unreadable=ignores_unreadable,
+                revision=state.revision,
             )
         )
     lines = [f"{me} is now the only member of {config.cluster.id}. Start it, and then:"]
     if config.ca is None or config.ca.key_file is None:
         lines.append(f"  qkms cert intermediate {me} --ca FOLDER    # unless it signs certificates already")
-    lines += [f"  qkms cluster replace {other} {other}" for other in sorted(log.members) if other != me]
+    for other in sorted(log.members.keys() - {me}):
+        lines.append(f"  qkms cluster replace {other} {other}{' --ca FOLDER' if other in signing else ''}")
     if signers:
         lines.append(_UNKNOWN_CAS.format(nodes=join_with_and(signers)))
     return "\n".join([*lines, _NO_RETURN, *doubtful])

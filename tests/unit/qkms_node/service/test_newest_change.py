@@ -1,6 +1,7 @@
 """A backup folder that cannot be read is unknown, and never counts as empty."""
 
 import errno
+import json
 import re
 import threading
 from types import SimpleNamespace
@@ -9,7 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from one_node import local_node
+from qkms.crypto.backup import preamble
 from qkms.fs import lookup
+from qkms.fs.parts import name_part
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.config.backup import BackupSection
@@ -39,7 +42,8 @@ def restore(config, folders=None, **options):
 def require_refusals(config, cause):
     assert cause in explain_no_bootstrap(config)
     assert cause in explain_newer_backups(config, None)
-    assert "--yes --ignore-newer-backups" in explain_newer_backups(config, None)
+    assert "--yes --ignore-unreadable-backups" in explain_newer_backups(config, None)
+    assert explain_newer_backups(config, None, ignores_unreadable=True) == ""
     with pytest.raises(Refusal) as refusal:
         restore(config)
     assert cause in refusal.value.message
@@ -72,10 +76,41 @@ def test_the_folders_of_the_other_nodes_count_too(config):
         restore(config, folders, ignore_newer_backups=True)
 
 
-def test_a_known_revision_needs_no_replay_of_the_journal(config, monkeypatch):
-    monkeypatch.setattr(newest_change._Search, "run", lambda _: newest_change.Change(9, 0))
-    assert explain_newer_backups(config, None, 9) == ""
-    assert "lacks the newest" in explain_newer_backups(config, None, 8)
+def write_folder(config, methods, *, cluster="", unrecorded=0):
+    """Writes a backup, and the audit records of the revisions from 1 on, except for the last `unrecorded`."""
+    cluster = cluster or config.cluster.id
+    (audit := config.backup.dir / "audit").mkdir(parents=True, exist_ok=True)
+    header = pb.BackupHeader(cluster_id=cluster, revision=len(methods)).SerializeToString()
+    (config.backup.dir / f"{cluster}-20270101T000000Z-r{len(methods)}-node-1.backup").write_bytes(preamble(header))
+    lines = [
+        json.dumps({"revision": n, "time_ms": 0, "principal": "alice", "method": method, "resource": "keys/a\n"})
+        for n, method in enumerate(methods[: len(methods) - unrecorded], 1)
+    ]
+    name_part(audit, f"{cluster}@0@set@node-1", 1, len(lines), ".jsonl").path.write_text("\n".join([*lines, ""]))
+
+
+def test_bookkeeping_is_no_change_and_a_refusal_names_the_others(config):
+    write_folder(
+        config, ["create_key", "rotate_key", "anchor_audit", "disable_key", "anchor_audit", "mark_branch"]
+    )
+    assert explain_newer_backups(config, None, 4) == ""
+    refusal = explain_newer_backups(config, None, 1, ignores_unreadable=True)
+    assert re.findall(r"(?m)^  .* UTC  (\w+) keys/a.* by alice$", refusal) == ["rotate_key", "disable_key"]
+    assert newest_change.read_last_revisions(config, config.backup.dir) == {config.cluster.id: 4}
+
+
+def test_a_revision_that_the_audit_log_lacks_is_a_change(config):
+    write_folder(config, ["create_key", "anchor_audit", "anchor_audit"], unrecorded=1)
+    assert "lacks the newest" in explain_newer_backups(config, None, 2)
+    assert explain_newer_backups(config, None, 3) == ""
+
+
+def test_an_unreadable_file_hides_no_newer_change(config):
+    write_folder(config, ["create_key", "disable_key"])
+    loop = config.backup.dir / f"{config.cluster.id}-20260101T000000Z-r1-node-1.backup"
+    loop.symlink_to(loop)
+    assert "disable_key" in explain_newer_backups(config, None, 1, ignores_unreadable=True)
+    assert "it is unknown" in explain_newer_backups(config, None, 2)
 
 
 def test_a_folder_that_hangs_is_unknown(config, monkeypatch):
