@@ -45,8 +45,7 @@ class AsyncTenantCalls(AsyncRunner):
             max_sessions: The quota of open sessions.
             principals: Patterns of the principals whose sessions and KMIP objects count towards the quotas.
             description: A note for people who read the record.
-            max_rotation_period: Each key must rotate at least this often. A new key that names no period gets this
-                one.
+            max_rotation_period: Each key must rotate at least this often. A new key must name its period.
             required_labels: The names of the labels that each key must have, with values that are not empty.
 
         Raises:

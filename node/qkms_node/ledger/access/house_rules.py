@@ -2,13 +2,12 @@
 
 Every protocol creates and changes keys through the commands that are checked here, so none can evade the rules.
 A protocol that cannot meet a rule is refused: Vault's API and KMIP set no labels, and a KMIP object never rotates.
+A new key must name its period, because a rotation that nobody has asked for would replace a shared secret.
 
 A key may be older than a rule. It then stays usable, and any change passes that breaks no rule anew, so that the
 key can still be protected, and be corrected step by step. Recovering a deleted or lost key passes too, because its
 data may depend on that. `list_broken_rules` tells which rules such a key breaks.
 """
-
-from msgspec.structs import replace
 
 from qkms.durations import describe_duration
 from qkms.key_ids import is_object_id, tenant_of
@@ -21,20 +20,6 @@ from qkms_node.ledger.kmip.labels import OWNED
 from qkms_node.ledger.state import Refusal, State
 
 
-def with_default_period(state: State, command: c.AnyCommand) -> c.AnyCommand:
-    """Returns the command with the tenant's longest rotation period, if it creates a key that names none."""
-    if not isinstance(command, c.CreateKey | c.ImportKey) or not state.tenants:
-        return command
-    tenant = state.tenants.get(tenant_of(command.key_id))
-    creation = command.key if isinstance(command, c.ImportKey) else command
-    if tenant is None or not tenant.max_rotation_period_ms or creation.rotation_period_ms:
-        return command
-    if _explain_no_default(state, command, tenant.max_rotation_period_ms):
-        return command
-    creation = replace(creation, rotation_period_ms=tenant.max_rotation_period_ms)
-    return replace(command, key=creation) if isinstance(command, c.ImportKey) else creation
-
-
 def check_house_rules(state: State, command: c.AnyCommand) -> None:
     """Refuses with INVALID_FIELD if the command would make a key break a rule of its tenant."""
     if not isinstance(command, c.CreateKey | c.ImportKey | c.UpdateKey | c.ConfigureKey) or not state.tenants:
@@ -45,7 +30,7 @@ def check_house_rules(state: State, command: c.AnyCommand) -> None:
     if isinstance(command, c.UpdateKey | c.ConfigureKey):
         _check_change(tenant, state.key(command.key_id), command.changes)
     elif _creates_key(state, command):
-        _check_creation(state, tenant, command)
+        _check_creation(tenant, command)
 
 
 def list_broken_rules(state: State, key: KeyRecord) -> list[str]:
@@ -68,7 +53,7 @@ def _creates_key(state: State, command: c.CreateKey | c.ImportKey) -> bool:
     )
 
 
-def _check_creation(state: State, tenant: TenantRecord, command: c.CreateKey | c.ImportKey) -> None:
+def _check_creation(tenant: TenantRecord, command: c.CreateKey | c.ImportKey) -> None:
     creation = command.key if isinstance(command, c.ImportKey) else command
     if missing := _list_missing(tenant, creation.labels):
         advice = f"give it --label {missing[0]}=VALUE"
@@ -78,12 +63,12 @@ def _check_creation(state: State, tenant: TenantRecord, command: c.CreateKey | c
                 "`qkms keys create`, or lift the rule meanwhile with `qkms tenant update`"
             )
         raise _refuse_labels(tenant, command.key_id, missing, advice)
-    period_ms = 0 if _is_object(creation) else creation.rotation_period_ms
-    if not _allows_period(tenant, period_ms):
-        advice = "give it a shorter rotation period, or none to get that one"
-        if not period_ms:
-            why = _explain_no_default(state, command, tenant.max_rotation_period_ms or 0)
-            advice = f"{why}; use a name outside the tenant, or lift the rule meanwhile with `qkms tenant update`"
+    if not _allows_period(tenant, 0 if is_object(creation) else creation.rotation_period_ms):
+        advice = (
+            "give it a rotation period within that limit. "
+            "If it cannot or must not rotate, such as a partner's secret or a KMIP object, use a name outside the "
+            "tenant, or lift the rule meanwhile with `qkms tenant update --max-rotation-period 0`"
+        )
         raise _refuse_period(tenant, command.key_id, advice)
 
 
@@ -96,24 +81,7 @@ def _check_change(tenant: TenantRecord, key: KeyRecord, changes: c.KeyChanges) -
         raise _refuse_period(tenant, key.key_id, "keep its rotation period, or set one within that limit")
 
 
-def _explain_no_default(state: State, command: c.CreateKey | c.ImportKey, period_ms: int) -> str:
-    """Returns why the cluster must not rotate a new key unasked, or an empty text if it may."""
-    creation = command.key if isinstance(command, c.ImportKey) else command
-    transit = creation.transit
-    if _is_object(creation):
-        return "a KMIP object cannot be rotated"
-    if creation.algorithm == "SECRET_DATA":
-        return "a rotation would replace its secret data by random bytes"
-    if transit and transit.imported and not transit.allow_rotation:
-        return "it is imported without allow_rotation"
-    if transit and transit.moved:
-        return "it comes from Vault, which may still rotate it and would use the same version numbers"
-    if isinstance(command, c.ImportKey) and 0 < command.versions[-1].create_ms <= state.time_ms - period_ms:
-        return "its primary version is older than that, and would be replaced at once"
-    return ""
-
-
-def _is_object(creation: c.CreateKey) -> bool:
+def is_object(creation: c.CreateKey) -> bool:
     """A fitting name and a label also make a key a KMIP object, as in the first releases."""
     return bool(creation.kmip) or (is_object_id(creation.key_id) and OWNED.items() <= creation.labels.items())
 

@@ -32,12 +32,17 @@ async def post(node, path, status, **body):
 async def test_the_sdk_can_neither_create_nor_change_a_key_against_the_rules(node):
     kms = node.admin
     await kms.create_tenant("pay", max_rotation_period=YEAR, required_labels=["owner"])
-    for settings in ({}, {"labels": {"owner": ""}}, {"labels": OWNER, "rotation_period": 2 * YEAR}):
+    for settings in (
+        {"rotation_period": YEAR},
+        {"labels": {"owner": ""}, "rotation_period": YEAR},
+        {"labels": OWNER},
+        {"labels": OWNER, "rotation_period": 2 * YEAR},
+    ):
         with pytest.raises(errors.InvalidField, match="tenants/pay requires"):
             await kms.create_key("pay.a", **settings)
-    with pytest.raises(errors.InvalidField, match="random bytes"):
-        await kms.create_key("pay.a", algorithm="SECRET_DATA", labels=OWNER, skip_initial_version=True)
-    key = await kms.create_key("pay.a", labels=OWNER)
+    with pytest.raises(errors.InvalidField, match=r"must not rotate.*a name outside the tenant"):
+        await kms.create_key("pay.a", algorithm="HMAC_SHA256", labels=OWNER, skip_initial_version=True)
+    key = await kms.create_key("pay.a", labels=OWNER, rotation_period=YEAR)
     assert key.rotation_period == YEAR
     assert key.next_rotation_time == key.primary_time + YEAR
     for changes in (
@@ -55,9 +60,9 @@ async def test_the_sdk_can_neither_create_nor_change_a_key_against_the_rules(nod
 
 async def test_no_label_turns_a_key_into_a_kmip_object_that_never_rotates(node):
     await node.admin.create_tenant("pay", max_rotation_period=YEAR)
-    with pytest.raises(errors.InvalidField, match="a KMIP object cannot be rotated"):
+    with pytest.raises(errors.InvalidField, match="a KMIP object"):
         await node.admin.create_key("pay.kmip-a", labels={"kmip": "object"}, rotation_period=YEAR)
-    await node.admin.create_key("pay.kmip-a")
+    await node.admin.create_key("pay.kmip-a", rotation_period=YEAR)
     with pytest.raises(errors.InvalidField, match="tenants/pay requires"):
         await node.admin.update_key("pay.kmip-a", add_labels={"kmip": "object"})
 
@@ -79,25 +84,26 @@ async def test_an_older_key_is_listed_stays_usable_and_is_corrected_in_steps(nod
     assert (await kms.get_key(key)).broken_rules == ()
 
 
-async def test_vaults_api_gets_the_default_period_and_cannot_leave_it(node):
+async def test_vaults_api_must_name_a_period_and_cannot_leave_it(node):
     await node.admin.create_tenant("pay", max_rotation_period=YEAR)
-    await post(node, "keys/pay.a", 200, exportable=True, allow_plaintext_backup=True)
-    await post(node, "encrypt/pay.b", 200, plaintext="eA==")
+    assert "tenants/pay requires" in await post(node, "keys/pay.a", 400)
+    assert "tenants/pay requires" in await post(node, "encrypt/pay.b", 400, plaintext="eA==")
+    await post(node, "keys/pay.a", 200, exportable=True, allow_plaintext_backup=True, auto_rotate_period="365d")
     await post(
         node,
         "restore/pay.c",
         204,
         backup=(await node.vault("transit/backup/pay.a", "GET")).json()["data"]["backup"],
     )
-    assert [key.rotation_period async for key in node.admin.list_keys()] == [YEAR] * 3
+    assert [key.rotation_period async for key in node.admin.list_keys()] == [YEAR] * 2
     for path, period in (("keys/pay.d", "400d"), ("keys/pay.a/config", "400d"), ("keys/pay.a/config", 0)):
         assert "tenants/pay requires" in await post(node, path, 400, auto_rotate_period=period)
 
 
 async def test_a_key_from_vault_is_not_rotated_unasked(node):
     await node.admin.create_tenant("pay", max_rotation_period=YEAR)
-    assert "Vault, which may still rotate" in await post(node, "restore/pay.a", 400, backup=make_backup(2))
-    with pytest.raises(errors.InvalidField, match="Vault, which may still rotate"):
+    assert "tenants/pay requires" in await post(node, "restore/pay.a", 400, backup=make_backup(2))
+    with pytest.raises(errors.InvalidField, match="tenants/pay requires"):
         await node.admin.import_vault_backup("pay.a", make_backup(2))
 
 

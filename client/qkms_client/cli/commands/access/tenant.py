@@ -83,7 +83,7 @@ def _quotas[Command: Callable[..., Any]](command: Command) -> Command:
             "--max-rotation-period",
             type=Period(0, options.MAX_UINT32),
             callback=lambda _, __, seconds: None if seconds is None else timedelta(seconds=seconds),
-            help="Keys must rotate at least this often, such as 365d. Also the default of new keys. 0: no rule.",
+            help="Keys must rotate at least this often, such as 365d. A new key must name its period. 0: no rule.",
         ),
         click.option(
             "--require-label",

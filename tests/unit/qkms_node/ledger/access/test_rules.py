@@ -261,3 +261,12 @@ def test_patterns_agree_with_a_plain_definition(pattern: str, value: str) -> Non
 
 def test_the_tenant_of_a_key_is_the_prefix_before_its_first_dot() -> None:
     assert [tenant_of(key_id) for key_id in ("acme.pay.eu", "acme", "a-b.c")] == ["acme", "", "a-b"]
+
+
+@pytest.mark.parametrize(("version", "periods"), [(21, [86_400_000]), (22, [])])
+def test_only_logs_of_version_21_give_a_key_its_tenants_period(version, periods):
+    world = seeded()
+    world.do(c.RaiseVersion(version))
+    world.do(c.CreateTenant(request(), "pay", "", (), 0, 0, 0, 86_400_000))
+    world.create("pay.a")
+    assert [key.rotation_period_ms for key in world.state.keys.values()] == periods
