@@ -97,6 +97,14 @@ Problem = tuple[str, str]
 """A field of a rule, and what is wrong with it."""
 
 
+class _Unnamed(tuple[str, ...]):
+    __slots__ = ()
+
+
+UNNAMED: tuple[str, ...] = _Unnamed("*")
+"""The keys of a rule whose author has named none. It equals `("*",)`, and only `find_unnamed` tells them apart."""
+
+
 def check_action(pattern: str) -> str:
     """Checks a pattern of actions."""
     if match_actions(pattern):
@@ -158,7 +166,18 @@ def find_errors(actions: Sequence[str], keys: Sequence[str], *, allow: bool) -> 
     If its actions and keys do not fit together, a deny rule is refused. An allow rule is not, because it is merely
     ineffective.
     """
-    return _find_invalid(actions, keys) if allow else find_problems(actions, keys)
+    yield from _find_invalid(actions, keys) if allow else find_problems(actions, keys)
+    yield from find_unnamed(actions, keys, allow=allow)
+
+
+def find_unnamed(actions: Sequence[str], keys: Sequence[str], *, allow: bool) -> Iterator[Problem]:
+    """Yields a problem unless the rule names its keys, is a deny, or has only actions that involve no key."""
+    if allow and keys is UNNAMED:
+        for pattern in (each for each in actions if not match_actions(each) <= KEYLESS_ACTIONS):
+            yield (
+                "keys",
+                Text("is missing", f"name the keys on which {pattern!r} is allowed, or write '*' for all"),
+            )
 
 
 def find_problems(

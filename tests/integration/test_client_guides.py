@@ -124,3 +124,4 @@ def test_two_services_agree_on_a_key(shell):
         shell.wait_until(f"{join} --profile ledger/profile.toml", "^fingerprint")
         require_shown(page, heading, offered.result())
     assert Path("to-ledger.key").read_bytes() == Path("to-payments.key").read_bytes()
+    assert join.replace("\\", "").split()[:-1] == re.search("joins with: (.*)", offered.result())[1].split()[:-1]

@@ -22,8 +22,8 @@ from sdk_rigs.console_browser import at, open_browser, open_console, open_page, 
 
 pytestmark = [pytest.mark.node, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 RULES = (
-    Rule(principals=(ALICE.uri, CAROL.uri), actions=("*",)),
-    Rule(principals=(BOB.uri,), actions=("keys.get", "keys.list")),
+    Rule(principals=(ALICE.uri, CAROL.uri), actions=("*",), keys=("*",)),
+    Rule(principals=(BOB.uri,), actions=("keys.get", "keys.list"), keys=("*",)),
 )
 EVIL = "<img src=x onerror=\"document.title='owned'\">"
 

@@ -34,7 +34,7 @@ def test_logins_outlive_the_listed_node(tmp_path):
             world.observer.wait_root(1)
             operator.create_key("data")
             operator.create_issuer("ci", **issuer.settings(ttl=timedelta(seconds=10)))
-            operator.create_policy("pods", [Rule(("crypto.*", "keys.*"))])
+            operator.create_policy("pods", [Rule(("crypto.*", "keys.*"), keys=("*",))])
             operator.create_role("pods", principals=[PRINCIPAL], policies=["pods"])
             endpoints = {"node-1": operator.profile.endpoints["node-1"]}
         login = {"addresses": list_login_addresses(cluster), "token_file": "token"}

@@ -180,7 +180,7 @@ def target(make_world):
         rules = [
             Rule(("crypto.*",), ("allowed", "missing")),
             Rule(("crypto.*",), ("denied",), allow=False),
-            Rule(("keys.get",)),
+            Rule(("keys.get",), keys=("*",)),
             Rule(("crypto.*",), ("limited",), rate_limit=RateLimit(per_minute=1, burst=1)),
         ]
         operator.create_policy("refusals", rules)

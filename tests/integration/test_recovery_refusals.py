@@ -15,7 +15,12 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 NODES = ("node-1", "node-2", "node-3")
 SERVE = "qkms-node serve --config node.toml"
 BEHIND = "The survivor is behind its backups"
-OLD_RULE = '\n[[access.rules]]\nprincipals = ["spiffe://example/service/retired"]\nactions = ["crypto.decrypt"]\n'
+OLD_RULE = """
+[[access.rules]]
+principals = ["spiffe://example/service/retired"]
+actions = ["crypto.decrypt"]
+keys = ["*"]
+"""
 
 
 def lose_all(shell):

@@ -75,7 +75,7 @@ async def change_subjects(kms):
     await kms.update_key("k", labels={"a": "later"}, required_context=["later"])
     await kms.disable_key("k")
     await kms.rotate_key("signer", immediately=True)
-    await kms.create_policy("p", [Rule(("keys.watch",))])
+    await kms.create_policy("p", [Rule(("keys.watch",), keys=("*",))])
     await kms.create_role("r", principals=["later"], policies=["p"])
     await kms.create_tenant("t")
     await kms.create_issuer("i", url="https://localhost:2", audience="a", claims={"sub": "c"}, principal=BOB.uri)

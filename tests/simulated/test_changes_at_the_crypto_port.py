@@ -46,7 +46,7 @@ async def test_a_rotation_that_is_cut_at_any_moment_has_one_effect(sim, listener
 
 @simulated(nodes=1, policy="pqc_only")
 async def test_a_revoked_service_gets_a_definite_refusal_on_its_open_connection(sim, listener):
-    await sim.operator.create_policy("keys", [Rule(("keys.*",))])
+    await sim.operator.create_policy("keys", [Rule(("keys.*",), keys=("*",))])
     await sim.operator.create_role("shop", principals=[SHOP.uri], policies=["keys"])
     shop = sim.connect(SHOP)
     await shop.create_key("before")

@@ -16,7 +16,7 @@ from simulations.single_attempts import call_node
 pytestmark = pytest.mark.node
 
 INITIATOR, RESPONDER = Identity("service", "payments"), Identity("service", "ledger")
-OPEN = AccessSection(rules=(Rule(principals=("*",), actions=("*",)),))
+OPEN = AccessSection(rules=(Rule(principals=("*",), actions=("*",), keys=("*",)),))
 
 
 @simulated(nodes=1, policy="pqc_only", configure=lambda config: replace(config, access=OPEN))

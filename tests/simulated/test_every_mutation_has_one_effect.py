@@ -49,7 +49,9 @@ def configure(config):
     ca = CaSection(key_file=etc / "ca.key", passphrase_file=etc / "ca.passphrase")
     ca.passphrase_file.write_bytes(b"passphrase")
     open_pki().authority.save_key(ca.key_file, b"passphrase")
-    return replace(config, ca=ca, access=AccessSection(rules=(Rule(principals=("*",), actions=("*",)),)))
+    return replace(
+        config, ca=ca, access=AccessSection(rules=(Rule(principals=("*",), actions=("*",), keys=("*",)),))
+    )
 
 
 class Requests:

@@ -28,7 +28,7 @@ missing_or_expired = pytest.mark.parametrize("is_missing", [True, False], ids=["
 async def open_platform(sim):
     await (platform := Platform(sim)).register()
     await sim.operator.create_key("data", allow_leases=True)
-    await sim.operator.create_policy("pods", [Rule(("crypto.*", "keys.*"))])
+    await sim.operator.create_policy("pods", [Rule(("crypto.*", "keys.*"), keys=("*",))])
     await sim.operator.create_role("pods", principals=[PRINCIPAL], policies=["pods"])
     return platform
 

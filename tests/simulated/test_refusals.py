@@ -34,12 +34,12 @@ async def test_a_node_decides_again_if_its_ledger_changed_while_it_waited_in_vai
 async def test_a_rotation_that_waits_for_its_node_to_catch_up_is_authorized_again(sim):
     operator = sim.operator
     follower = sim.hosts[list_followers(sim)[0]]
-    await operator.create_policy("app", [Rule(("keys.*",))])
+    await operator.create_policy("app", [Rule(("keys.*",), keys=("*",))])
     await operator.create_role("app", principals=[APP.uri], policies=["app"])
     await operator.create_key("data")
     await asyncio.sleep(1)
     with sim.isolate(follower.name):
-        await operator.update_policy("app", [Rule(("keys.get",))])
+        await operator.update_policy("app", [Rule(("keys.get",), keys=("*",))])
         await asyncio.sleep(60)
         call = asyncio.create_task(
             sim.connect(APP, [follower.name]).rotate_key("data", expected_primary_version=1)

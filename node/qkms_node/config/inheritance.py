@@ -19,6 +19,7 @@ import msgspec
 from qkms.fs import lookup
 from qkms.fs.redaction import HIDDEN, may_be_secret
 from qkms_node.config.node import Config
+from qkms_node.config.sections import Rule
 
 OWN = frozenset(
     {
@@ -160,6 +161,10 @@ def _list_chosen(section: msgspec.Struct) -> Iterator[tuple[str, Any]]:
 def export(value: Any, config: Config) -> Any:
     """Returns a setting of `config` as plain values, without defaults, and without URLs that may be secret."""
     match value:
+        case Rule():  # a node refuses an allow that leaves out its keys
+            return {
+                field: export(chosen, config) for field, chosen in (*_list_chosen(value), ("keys", value.keys))
+            }
         case msgspec.Struct():
             return {field: export(chosen, config) for field, chosen in _list_chosen(value)}
         case tuple():

@@ -67,7 +67,7 @@ def test_a_key_is_found_and_rotated_after_its_effect_was_shown(page, healthy, ne
 
 
 def test_text_of_others_is_never_markup(page, healthy):
-    healthy.operator.create_policy("shown", [Rule(("keys.get",))], description=EVIL)
+    healthy.operator.create_policy("shown", [Rule(("keys.get",), keys=("*",))], description=EVIL)
     healthy.operator.create_role("shown", principals=[EVIL], policies=["policies/shown"])
     try:
         at(page, "/access")

@@ -91,7 +91,7 @@ def test_a_release_is_verified_without_the_cluster(folder: Path) -> None:
 
 def test_a_message_passes_between_two_services(healthy: World) -> None:
     receiver = healthy.cluster.layout.service_profile("ledger")
-    with running("session.py", "receive", "0", profile=receiver) as waiting:
+    with running("session.py", "receive", "0", "spiffe://qkms.dev/service/payments", profile=receiver) as waiting:
         port = waiting.stdout.readline().split()[-1]
         run("session.py", "send", port, "spiffe://qkms.dev/service/ledger", "transfer 12 EUR")
         assert waiting.stdout.readline() == "spiffe://qkms.dev/service/payments: transfer 12 EUR\n"

@@ -39,6 +39,7 @@ listen = "127.0.0.1:9501"
 [[access.rules]]
 principals = ["*"]
 actions = ["keys.*"]
+keys = ["*"]
 """
 
 KME_TOML = """

@@ -53,7 +53,7 @@ def deploy(cluster):
     # The copy is outdated: it has a rule that the nodes do not have.
     copy = cluster.folder / "safe/node.toml"
     settings = tomllib.loads(copy.read_text())
-    settings["access"]["rules"].append({"principals": [RETIRED], "actions": ["crypto.decrypt"]})
+    settings["access"]["rules"].append({"principals": [RETIRED], "actions": ["crypto.decrypt"], "keys": ["*"]})
     copy.write_text(tomli_w.dumps(settings))
 
 

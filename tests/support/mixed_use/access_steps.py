@@ -19,7 +19,7 @@ PLATFORM = Ed25519PrivateKey.from_private_bytes(bytes(32))
 LOGIN_MS = 600_000
 HOUR_MS = 3_600_000
 ACTIONS = ("keys.*", "crypto.*", "crypto.encrypt", "crypto.decrypt", "keys.rotate", "keys.update", "keys.destroy")
-WIDE = Rule(("keys.*", "crypto.*", "grants.create"))
+WIDE = Rule(("keys.*", "crypto.*", "grants.create"), keys=("*",))
 
 
 def draw_rule(walk):

@@ -186,12 +186,14 @@ async def a_grant_never_exceeds_its_grantor(walk):
 
     admin = walk.admin
     grantor = walk.frontends.issue(Identity("operator", "mixed-grantor"))
-    await admin.create_policy("story", [Rule(("grants.create", "crypto.encrypt"))])
+    await admin.create_policy("story", [Rule(("grants.create", "crypto.encrypt"), keys=("*",))])
     await admin.create_role("story", principals=[grantor.principal], policies=["story"])
     await expect_refusal(walk, grant("crypto.decrypt"), "PERMISSION_DENIED")
     made = await grant("crypto.encrypt")
     assert await is_allowed("heir", "x.prod")
-    await admin.update_policy("story", [Rule(("crypto.*",)), Rule(("crypto.*",), ("*.prod",), allow=False)])
+    await admin.update_policy(
+        "story", [Rule(("crypto.*",), keys=("*",)), Rule(("crypto.*",), ("*.prod",), allow=False)]
+    )
     assert not await is_allowed("heir", "x.prod")
     assert [await is_allowed(grantor.principal, name) for name in ("team:x.prod", "team:x")] == [False, True]
     await admin.revoke_grant(made.name)

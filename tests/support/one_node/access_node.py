@@ -23,7 +23,7 @@ REPORT = "spiffe://qkms.dev/service/report"
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[MemoryServer]:
-    operator = sections.Rule(principals=(OPERATOR,), actions=("*",))
+    operator = sections.Rule(principals=(OPERATOR,), actions=("*",), keys=("*",))
     # The node runs in this process, where the commands' output is captured, so its log must not go there.
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     with MemoryServer((operator,), timeout_s=patient(15)) as running:

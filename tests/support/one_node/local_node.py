@@ -48,7 +48,7 @@ from qkms_node.service.root_store.roots import RootStore
 
 ALICE = Identity("service", "alice")
 BOB = Identity("service", "bob")
-ANYTHING = Rule(principals=("*",), actions=("*",))
+ANYTHING = Rule(principals=("*",), actions=("*",), keys=("*",))
 
 
 @dataclass

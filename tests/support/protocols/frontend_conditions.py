@@ -34,7 +34,7 @@ async def concurrency_limit(node, subject):
     limiter.calls.add(BOB.uri, MAX_CALLS * 3 // 4)
     limiter.watches.add(BOB.uri, DEFAULT_WATCHES * 3 // 4)
     # Urgent operations pass the limit. This keeps them from changing anything.
-    await node.admin.update_policy("bob", [Rule(("keys.watch",))])
+    await node.admin.update_policy("bob", [Rule(("keys.watch",), keys=("*",))])
     urgent = list_urgent(node)
     return lambda row: "RESOURCE_EXHAUSTED" if row.method not in urgent else None
 

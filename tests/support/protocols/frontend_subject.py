@@ -11,14 +11,14 @@ from qkms_node.config import sections
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 
-EVERYTHING = Rule(("*",))
+EVERYTHING = Rule(("*",), keys=("*",))
 MAX_CALLS = 4
 
 
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(refusals, "ONE_BY_ONE", 1_000_000)
-    rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
+    rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),)
     limits = sections.LimitsSection(max_concurrent_calls=MAX_CALLS)
     async with frontend_node(tmp_path, rules, limits=limits) as started:
         await started.admin.create_policy("bob", [EVERYTHING])

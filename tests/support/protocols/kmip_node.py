@@ -13,7 +13,10 @@ from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 
 SYMMETRIC = Item(Tag.OBJECT_TYPE, Type.ENUMERATION, 2)
-RULES = (Rule(principals=(ALICE.uri,), actions=("*",)), Rule(principals=(BOB.uri,), actions=("keys.create",)))
+RULES = (
+    Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),
+    Rule(principals=(BOB.uri,), actions=("keys.create",), keys=("*",)),
+)
 
 
 def attribute(name, value, kind=Type.TEXT):

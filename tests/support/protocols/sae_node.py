@@ -43,7 +43,7 @@ class ListenerProtocol:
         return (await asyncio.to_thread(httpx.get, f"http://{self.metrics}/metrics", timeout=patient(10))).text
 
 
-SERVICES = Rule(principals=("spiffe://qkms.dev/service/*",), actions=("*",))
+SERVICES = Rule(principals=("spiffe://qkms.dev/service/*",), actions=("*",), keys=("*",))
 
 
 @asynccontextmanager

@@ -17,7 +17,7 @@ from qkms_node.ledger.members.cluster_version import SUPPORTED, cluster_version
 
 CAROL = Identity("service", "carol")
 RULES = (
-    Rule(principals=(ALICE.uri,), actions=("*",)),
+    Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),
     Rule(principals=(CAROL.uri,), actions=("tokens.revoke",)),
     Rule(principals=("*", "external:*"), actions=("crypto.random",)),
     Rule(principals=("external:*",), actions=("auth.login",)),

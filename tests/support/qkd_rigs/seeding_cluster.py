@@ -45,7 +45,7 @@ from qkms_node.service.sites.notes import Notes
 from qkms_node.service.sites.reports import Reports
 from qkms_qkd.admission import AdmissionRules
 
-ANYTHING = Rule(principals=("*",), actions=("*",))
+ANYTHING = Rule(principals=("*",), actions=("*",), keys=("*",))
 NODES = ("node-1", "node-2", "node-3")
 
 

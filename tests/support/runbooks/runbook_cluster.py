@@ -55,7 +55,7 @@ class RunbookCluster:
             kms.rotate_key(KEY)
         self.shell.run(
             f"qkms policy create shop --allow 'crypto.*' --allow keys.get --key {KEY} --key {LEASED}\n"
-            "qkms policy create watching --allow keys.watch\n"
+            "qkms policy create watching --allow keys.watch --key '*'\n"
             f"qkms role create shop --policy shop --policy watching --principal {SERVICE}\n"
             "qkms cert issue service shop --ca example/ca"
         )

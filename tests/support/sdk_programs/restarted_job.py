@@ -61,8 +61,8 @@ keys rotate signer --gradual
 !keys create empty --no-version
 keys delete empty
 policy create p --allow keys.get --allow keys.list --key a --key b
-policy update p --allow keys.list --yes
-policy update p --allow keys.list --yes
+policy update p --allow keys.list --key '*' --yes
+policy update p --allow keys.list --key '*' --yes
 role create r --policy p --principal ada
 role update r --policy p --principal bea --yes
 role update r --policy p --principal bea --yes

@@ -252,7 +252,9 @@ def agree_on_a_session():
         ThreadPoolExecutor() as pool,
     ):
         announced = Queue()
-        joined = pool.submit(lambda: peer.join_session(announced.get(timeout=60), require_authentication=True))
+        joined = pool.submit(
+            lambda: peer.join_session(announced.get(timeout=60), initiator="*", require_authentication=True)
+        )
         opened = kms.open_session(peer.principal, announce=announced.put, require_authentication=True)
         assert opened.send_key() == joined.result().receive_key()
 

@@ -72,7 +72,7 @@ async def test_a_policy_applies_only_while_a_role_assigns_it(operator: Sdk, paym
 
 async def test_managing_access_needs_permission(payments: Sdk, name: str) -> None:
     for method, arguments in (
-        ("create_policy", {"rules": [Rule(("*",))]}),
+        ("create_policy", {"rules": [Rule(("*",), keys=("*",))]}),
         ("create_role", {"principals": ["*"], "policies": ["p"]}),
         ("create_tenant", {}),
         ("get_policy", {}),
@@ -93,8 +93,8 @@ async def test_managing_access_needs_permission(payments: Sdk, name: str) -> Non
         (Rule(()), "rules[0].actions"),
         (Rule(("crypto encrypt",)), "rules[0].actions"),
         (Rule(("*",), allow=False, context_keys=("tenant",)), "rules[0].effect"),
-        (Rule(("*",), rate_limit=RateLimit(0, 1)), "rules[0].rate_limit"),
-        (Rule(("*",), grades=(Grade.UNSPECIFIED,)), "rules[0].grades"),
+        (Rule(("*",), keys=("*",), rate_limit=RateLimit(0, 1)), "rules[0].rate_limit"),
+        (Rule(("*",), keys=("*",), grades=(Grade.UNSPECIFIED,)), "rules[0].grades"),
         (Rule(("*",), ("x" * 300,)), "rules[0].keys"),
     ],
 )
@@ -214,7 +214,10 @@ def test_the_command_line_manages_access(server: MemoryServer, tmp_path: Path, n
     assert qkms("policy", "create", name, "--file", str(rules)).exit_code == 0
     shown = json.loads(qkms("policy", "get", name, "--json").output)
     assert [(r["allow"], r["keys"]) for r in shown["rules"]] == [(True, ["pay.*"]), (False, ["*"])]
-    assert qkms("policy", "update", name, "--allow", "crypto.*", "--yes", "--etag", '"1"').exit_code == 3
+    assert (
+        qkms("policy", "update", name, "--allow", "crypto.*", "--key", "*", "--yes", "--etag", '"1"').exit_code
+        == 3
+    )
     assert qkms("policy", "update", name, "--allow", "crypto.*", "--key", name, "--yes").exit_code == 0
     assert qkms("role", "create", name, "--principal", REPORT, "--policy", name).exit_code == 0
     assert REPORT in qkms("role", "list").output

@@ -31,7 +31,7 @@ from sdk_rigs.scripted_nodes import Drop, ScriptedCluster, StreamScript, header
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-RULES = (Rule(principals=("*",), actions=("*",)), Rule(("*/mallory",), ("crypto.*",), effect="deny"))
+RULES = (Rule(principals=("*",), actions=("*",), keys=("*",)), Rule(("*/mallory",), ("crypto.*",), effect="deny"))
 STREAM_THRESHOLD = 10 * batching.STREAM_THRESHOLD
 
 

@@ -73,7 +73,7 @@ class Service:
         await self.admin.update_issuer("ci", revoke_logins=True)
 
     async def limit_rate(self, _):
-        await self.admin.update_policy("shop", [Rule(("crypto.*",), rate_limit=RateLimit(6_000, 6))])
+        await self.admin.update_policy("shop", [Rule(("crypto.*",), keys=("*",), rate_limit=RateLimit(6_000, 6))])
 
     async def kill_node(self, endpoint):
         await self._relays[endpoint].aclose()
@@ -84,11 +84,11 @@ async def service(tmp_path, monkeypatch):
     monkeypatch.setattr(flows, "MAX_BATCH_CALLS", MESSAGE_CALLS)
     for module in ("base_client", "identity.credentials"):
         monkeypatch.setattr(f"qkms_client.transport.{module}.CHECK_INTERVAL_S", 0.0)
-    rules = (sections.Rule((ALICE.uri,), ("*",)),)
+    rules = (sections.Rule((ALICE.uri,), ("*",), keys=("*",)),)
     async with login_node(tmp_path, rules=rules) as served, AsyncExitStack() as stack:
         await served.admin.create_key("cards")
         await served.admin.create_key("tags", algorithm="HMAC_SHA256")
-        await served.admin.create_policy("shop", [Rule(("crypto.*",))])
+        await served.admin.create_policy("shop", [Rule(("crypto.*",), keys=("*",))])
         await served.admin.create_role("shop", principals=["*"], policies=["shop"])
         yield Service(served, tmp_path, stack)
 
@@ -158,7 +158,7 @@ async def test_a_disturbed_batch_has_the_results_of_single_calls(service, kind, 
     if event == "revoke_login":
         await service.use_login()
     for seed in seeds:
-        await admin.update_policy("shop", [Rule(("crypto.*",))])
+        await admin.update_policy("shop", [Rule(("crypto.*",), keys=("*",))])
         await service.replace_endpoints(None)
         calls = await draw_calls(admin, Random(seed))
         singles = [await call_alone(admin, *each) for each in calls]

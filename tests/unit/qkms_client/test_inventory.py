@@ -141,7 +141,7 @@ async def test_concurrent_changes_of_labels_all_stay(server, name):
 
 
 def test_an_update_keeps_the_description_and_the_rules_that_it_omits(kms, qkms, name):
-    allow = ("--allow", "keys.get")
+    allow = ("--allow", "keys.get", "--key", "*")
     members = ("--principal", REPORT, "--policy", name)
     for kind, options in (("policy", allow), ("role", members), ("tenant", ())):
         qkms(kind, "create", name, *options, "--description", "ticket 4711")

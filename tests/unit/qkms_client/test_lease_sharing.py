@@ -29,7 +29,7 @@ ACME = {"tenant": "acme"}
 OTHER = {"tenant": "other"}
 USES = ("crypto.lease", "crypto.encrypt", "crypto.decrypt")
 RULES = [
-    Rule(("keys.*",)),
+    Rule(("keys.*",), keys=("*",)),
     Rule(USES, keys=("key-*",)),
     Rule(USES, keys=("conditional", "limited"), context_keys=("tenant",)),
     Rule(USES, keys=("limited",), rate_limit=RateLimit(6_000, 100)),

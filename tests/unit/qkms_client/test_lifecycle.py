@@ -295,7 +295,7 @@ async def test_ciphertexts_are_rewrapped_in_order_until_one_fails(kms: Sdk, key:
 
 async def test_hidden_keys_take_no_space_in_a_page(kind: str) -> None:
     rules = (
-        Rule(principals=("*",), actions=("*",)),
+        Rule(principals=("*",), actions=("*",), keys=("*",)),
         Rule(principals=("*service/reader",), actions=("*",), keys=("hidden-*",), effect="deny"),
     )
     with MemoryServer(rules, timeout_s=patient(15)) as server:

@@ -147,9 +147,9 @@ async def operator(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     # The node runs in this process, where the commands' output is captured, so its log must not go there.
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
-    async with login_node(tmp_path, rules=(Rule(principals=("*/alice",), actions=("*",)),)) as at:
+    async with login_node(tmp_path, rules=(Rule(principals=("*/alice",), actions=("*",), keys=("*",)),)) as at:
         made = Operator(at, tmp_path)
-        await made.type(["qkms keys create cards", "qkms policy create billing --allow crypto.encrypt"])
+        await made.type(["qkms keys create cards", "qkms policy create billing --allow crypto.encrypt --key '*'"])
         yield made
     structlog.reset_defaults()
 

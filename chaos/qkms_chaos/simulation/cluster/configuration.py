@@ -75,7 +75,9 @@ def write_config(
         seal=_write_seal(plan, etc),
         qkd=qkd,
         root=RootSection(policy=plan.get_policy(name), rotation_period_ms=plan.root_period_ms),
-        access=sections.AccessSection(rules=(sections.Rule(principals=(OPERATOR.uri,), actions=("*",)),)),
+        access=sections.AccessSection(
+            rules=(sections.Rule(principals=(OPERATOR.uri,), actions=("*",), keys=("*",)),)
+        ),
         audit=sections.AuditSection(rotate_bytes=16_384, anchor_every_ms=plan.anchor_every_ms),
         limits=sections.LimitsSection(default_max_staleness_ms=plan.max_staleness_ms),
     )

@@ -87,7 +87,7 @@ def join_session(
     authenticator: Authenticator,
     own: str | None,
     pending: PendingSession,
-    initiator: str | None,
+    initiator: str,
     required_grade: Grade | None,
     timeout: float,
 ) -> Flow[EstablishedSession]:
@@ -99,7 +99,7 @@ def join_session(
             break
         except SessionNotFound:
             yield from key_confirmation.poll(clock, pending, "it has not been offered to this principal")
-    if initiator is not None:
+    if initiator != "*":
         relayed.same("initiator", session.initiator, initiator)
     if own is not None:
         relayed.same("responder", session.responder, own)

@@ -190,7 +190,7 @@ def _rule(field: str, rule: pb.Rule) -> RuleRecord:
     if rule.creators and not own_keys:
         raise InvalidField(f"{field}.creators", "needs the effect ALLOW_OWN_KEYS")
     actions = patterns(f"{field}.actions", rule.actions)
-    keys = patterns(f"{field}.keys", rule.keys, needed=False) or ("*",)
+    keys = patterns(f"{field}.keys", rule.keys, needed=False) or access_patterns.UNNAMED
     for part, problem in access_patterns.find_errors(actions, keys, allow=allow):
         raise InvalidField(f"{field}.{part}", problem)
     limited = rule.HasField("rate_limit")

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 def test_an_erasure_can_be_repeated_and_spares_other_customers(tmp_path):
     allowed = ("keys.get", "keys.disable", "keys.destroy", "keys.delete", "keys.abort")
     rules = [
-        Rule(actions=("*",), principals=("*/shop",)),
+        Rule(actions=("*",), keys=("*",), principals=("*/shop",)),
         Rule(actions=allowed, keys=("customer-*",), principals=("*/job",)),
     ]
     with (

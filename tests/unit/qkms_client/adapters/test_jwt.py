@@ -136,8 +136,8 @@ def test_sudden_rotations_under_load_fail_no_token(kms):
 async def test_guide_rejects_no_token_across_gradual_rotations(tmp_path):
     """With the guide's permissions, and a verifier that never refetches for an unknown `kid`."""
     rules = [
-        Rule(principals=("*/operator",), actions=("*",)),
-        Rule(principals=("*/issuer",), actions=("crypto.sign", "crypto.public_key")),
+        Rule(principals=("*/operator",), actions=("*",), keys=("*",)),
+        Rule(principals=("*/issuer",), actions=("crypto.sign", "crypto.public_key"), keys=("*",)),
     ]
     with (
         MemoryServer(rules, timeout_s=patient(15)) as server,

@@ -131,7 +131,10 @@ def test_mldsa_signs_certificates_and_large_messages(kms, size):
 
 def test_ca_of_the_guide_signs_for_its_certificate_after_rotations(tmp_path):
     allowed = ("crypto.sign", "crypto.public_key", "keys.get")
-    rules = [Rule(principals=("*/operator",), actions=("*",)), Rule(principals=("*/ca",), actions=allowed)]
+    rules = [
+        Rule(principals=("*/operator",), actions=("*",), keys=("*",)),
+        Rule(principals=("*/ca",), actions=allowed, keys=("*",)),
+    ]
     with (
         MemoryServer(rules, timeout_s=patient(15)) as server,
         server.client("operator") as operator,

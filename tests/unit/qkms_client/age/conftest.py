@@ -15,7 +15,7 @@ from qkms_node.config.sections import Rule
 from sdk_rigs.profile_files import write_profile
 
 RULES = (
-    Rule(principals=("*",), actions=("*",)),
+    Rule(principals=("*",), actions=("*",), keys=("*",)),
     Rule(principals=("*",), actions=("crypto.decrypt",), keys=("denied-*",), effect="deny"),
     Rule(principals=("*",), actions=("keys.get",), keys=("unread-*",), effect="deny"),
 )

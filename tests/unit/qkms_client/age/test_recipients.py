@@ -75,7 +75,7 @@ def test_only_the_first_64_keys_are_tried(kms, useless):
 
 def test_a_rate_limited_key_leaves_time_for_others_and_is_retryable(server):
     rules = [
-        Rule(("keys.create", "crypto.encrypt")),
+        Rule(("keys.create", "crypto.encrypt"), keys=("*",)),
         Rule(("crypto.decrypt",), ("free",)),
         Rule(("crypto.decrypt",), ("limited",), rate_limit=RateLimit(1, 1)),
     ]

@@ -159,7 +159,7 @@ def test_the_context_is_needed_and_kept(kms, key, tmp_path):
 
 def test_rewrap_and_decrypt_are_the_only_permissions_needed(server, tmp_path):
     rules = [
-        Rule(("keys.*", "crypto.encrypt", "crypto.rewrap")),
+        Rule(("keys.*", "crypto.encrypt", "crypto.rewrap"), keys=("*",)),
         Rule(("crypto.decrypt",), ("a",)),
     ]
     with MemoryServer(rules) as limited, limited.client("backups") as kms:

@@ -194,7 +194,7 @@ def test_a_permission_for_some_keys_does_not_pass_for_all():
 
 def test_a_deny_of_some_keys_is_reported_wherever_it_may_hide_one():
     rules = [
-        Rule(actions=["*"]),
+        Rule(actions=["*"], keys=("*",)),
         Rule(actions=["keys.*"], keys=["pay.card*", "hr"], allow=False),
         Rule(actions=["crypto.*"], keys=["shop.*"], allow=False),
     ]

@@ -56,7 +56,7 @@ WIDENING = [
     (STRICT, f"policy update N {ALLOW}", "drops or narrows its rule: deny crypto.decrypt on pay.*"),
     (
         f"policy create N {ALLOW}",
-        "policy update N --allow 'crypto.*'",
+        "policy update N --allow 'crypto.*' --key '*'",
         "on *, in place of: allow crypto.* on pay.*",
     ),
     (f"policy create N {ALLOW} --context-key t", f"policy update N {ALLOW}", "(context t)"),

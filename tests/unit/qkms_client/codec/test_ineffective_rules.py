@@ -20,7 +20,7 @@ pytestmark = pytest.mark.node
 
 __all__ = ["name", "server"]
 
-ALLOW = '[[rules]]\nactions = ["crypto.*"]\n'
+ALLOW = '[[rules]]\nactions = ["crypto.*"]\nkeys = ["*"]\n'
 HOUR = timedelta(hours=1)
 
 
@@ -105,7 +105,7 @@ def test_empty_keys_do_not_mean_all_in_the_sdk(sdk, name):
     [
         (f'{ALLOW}[[rule]]\neffect = "deny"\nactions = ["*"]', "'rule' is outside [[rules]]; write each"),
         (f'{ALLOW}own_keys = "true"', "must be true or false"),
-        (f"{ALLOW}keys = []", "keys: is empty"),
+        (ALLOW.replace('["*"]', "[]"), "keys: is empty"),
         (f'effect = "deny"\n{ALLOW}', "move it into each rule"),
         (f'description = "x"\n{ALLOW}', "--description"),
     ],
@@ -121,15 +121,19 @@ def test_nothing_in_a_file_is_dropped(qkms, name, text, advice):
         ("policy create {} --file a --file b", 2, "only once"),
         ("policy create {} --allow keys.get --allow crypto.random --key a", 0, "'crypto.random' matches nothing"),
         (
-            "policy create {} --allow crypto.* --key a --deny crypto.sign --key b",
+            "policy create {} --key * --allow crypto.* --key a --deny crypto.sign --key b",
             2,
             "to which of them each --key belongs",
         ),
-        ("policy create {} --allow crypto.* --context-key tenant=a", 0, "is one context key"),
-        ("policy create {} --allow crypto.* --allow sessions.* --own-keys", 0, "nothing on own keys"),
+        ("policy create {} --key * --allow crypto.* --context-key tenant=a", 0, "is one context key"),
+        ("policy create {} --key * --allow crypto.* --allow sessions.* --own-keys", 0, "nothing on own keys"),
         ("policy create {} --deny crypto.* --own-keys", 2, "--own-keys needs --allow"),
-        ("policy create {} --allow crypto.* --creator a", 2, "--creator needs --own-keys"),
-        ("policy create {} --allow crypto.* --own-keys --creator a/", 3, "--creator: 'a/' matches no principal"),
+        ("policy create {} --key * --allow crypto.* --creator a", 2, "--creator needs --own-keys"),
+        (
+            "policy create {} --key * --allow crypto.* --own-keys --creator a/",
+            3,
+            "--creator: 'a/' matches no principal",
+        ),
         ("tenant create {} --principal a,b", 0, "is one principal"),
         ("tenant create {} --principal service/a", 0, "only a common name"),
         ("tenant create {} --max-sessions 1", 0, "limits nothing"),
@@ -145,18 +149,24 @@ def test_doubtful_input_is_reported(qkms, name, line, code, message):
 
 
 def test_own_keys_from_options_and_from_a_file(qkms, sdk, name):
-    shown = qkms(f"policy create {name} --allow crypto.* --own-keys --creator db-*").stdout
+    shown = qkms(f"policy create {name} --key * --allow crypto.* --own-keys --creator db-*").stdout
     assert "own keys; also those of db-*" in shown
     rules = sdk.get_policy(name).rules
-    qkms(f"policy update {name} --allow keys.get")
+    qkms(f"policy update {name} --key * --allow keys.get")
     qkms(
         f"policy update {name} --file -", '[[rules]]\nactions = ["crypto.*"]\nown_keys = true\ncreators = ["db-*"]'
     )
-    assert sdk.get_policy(name).rules == rules == (Rule(("crypto.*",), own_keys=True, creators=("db-*",)),)
+    assert (
+        sdk.get_policy(name).rules
+        == rules
+        == (Rule(("crypto.*",), keys=("*",), own_keys=True, creators=("db-*",)),)
+    )
 
 
 def test_explain_decides_as_the_call_would(sdk, name):
-    sdk.create_policy(name, [Rule(("backup.*", "northbound.*")), Rule(("*",), ("k", "saePairs/a/b"), allow=False)])
+    sdk.create_policy(
+        name, [Rule(("backup.*", "northbound.*"), keys=("*",)), Rule(("*",), ("k", "saePairs/a/b"), allow=False)]
+    )
     sdk.create_role(name, principals=[name], policies=[name])
     assert sdk.explain_policy(name, "backup.save", "k").allowed, "a deny on a key does not stop a backup"
     assert sdk.explain_policy(name, "certificates.renew").allowed
@@ -167,3 +177,19 @@ def test_explain_decides_as_the_call_would(sdk, name):
 def test_actions_are_listed_without_a_profile():
     listed = json.loads(CliRunner().invoke(main, "policy actions --json").stdout)
     assert {"action": "crypto.decrypt", "resource": "key"} in listed
+
+
+@pytest.mark.parametrize("action", ["crypto.decrypt", "crypto.*", "*", "northbound.draw", "partners.use"])
+def test_an_allow_of_an_action_on_keys_must_name_its_keys(qkms, sdk, stub, name, action):
+    assert "--key is missing" in qkms(f"policy create {name} --allow {action}").stderr
+    from_file = qkms(f"policy create {name} --file -", f'[[rules]]\nactions = ["{action}"]\n')
+    assert "rules[0].keys: is missing" in from_file.stderr
+    assert "'*' for all" in refuse_in_sdk(sdk.create_policy, name, [Rule((action,))])
+    rules = [pb.Rule(effect=pb.ALLOW, actions=[action])]
+    assert "'*' for all" in refuse_at_node(stub, "CreatePolicy", policy_id=name, rules=rules)
+    assert sdk.create_policy(name, [Rule((action,), ("*",))]).rules[0].keys == ("*",)
+
+
+def test_a_deny_and_an_allow_without_keys_may_omit_them(qkms, sdk, name):
+    assert qkms(f"policy create {name} --allow sessions.* --deny crypto.decrypt").exit_code == 0
+    assert [rule.keys for rule in sdk.get_policy(name).rules] == [("*",), ("*",)]

@@ -58,7 +58,9 @@ def test_a_session_between_two_services(server: MemoryServer, payments: Client) 
         opening = pool.submit(
             payments.open_session, "spiffe://qkms.dev/service/ledger", announce=offered.put, timeout=patient(20)
         )
-        theirs = ledger.join_session(offered.get(), timeout=patient(20))
+        with pytest.raises(TypeError, match="initiator"):
+            ledger.join_session("8f1d2b1e-0f5c-4f0e-9a57-0d1c54a8d0b5")
+        theirs = ledger.join_session(offered.get(), initiator=payments.principal, timeout=patient(20))
         ours = opening.result()
     assert ours.fingerprint() == theirs.fingerprint()
 
@@ -81,9 +83,9 @@ def test_both_parts_of_a_session_can_be_retried_after_it_was_closed(
             return payments.open_session("spiffe://qkms.dev/service/ledger", session=opening, timeout=patient(20))
 
         offered = pool.submit(offer)
-        keys = [ledger.join_session(joining, timeout=patient(20)), offered.result()]
+        keys = [ledger.join_session(joining, initiator="*", timeout=patient(20)), offered.result()]
         ledger.close_session(opening.session_id)
-        keys += [offer(), ledger.join_session(joining, timeout=patient(20))]
+        keys += [offer(), ledger.join_session(joining, initiator="*", timeout=patient(20))]
     assert len({each.fingerprint() for each in keys}) == 1
     assert all(each.authenticated for each in keys)
 
@@ -113,7 +115,7 @@ def test_a_policy_of_the_tests_own_is_kept() -> None:
 
 
 def test_rules_of_the_sdk_apply_with_their_conditions() -> None:
-    rules = (Rule(("keys.create",)), Rule(("crypto.encrypt",), ("cards",), context_keys=("tenant",)))
+    rules = (Rule(("keys.create",), keys=("*",)), Rule(("crypto.encrypt",), ("cards",), context_keys=("tenant",)))
     with MemoryServer(rules=rules) as server, server.client("anyone") as client:
         client.create_key("cards")
         client.create_key("others")

@@ -145,16 +145,16 @@ def test_grades_are_accepted_as_protocol_numbers(server: MemoryServer) -> None:
 
 
 def test_a_single_star_is_accepted_as_patterns() -> None:
-    assert Rule("*", keys="*") == Rule(("*",))  # type: ignore[arg-type]
+    assert Rule("*", keys="*") == Rule(("*",), keys=("*",))  # type: ignore[arg-type]
 
 
 def test_a_string_is_not_a_list_of_patterns() -> None:
     """Otherwise each letter would become a pattern, and one of them may be `*`."""
     for field, arguments in {"actions": ("crypto.*",), "keys": (("crypto.*",), "pay.*")}.items():
         with pytest.raises(TypeError, match=f"^{field} must be tuple of str, not str$"):
-            Rule(*arguments)  # type: ignore[arg-type]
+            Rule(*arguments, keys=("*",))  # type: ignore[arg-type]
     assert Rule(["crypto.*"], keys=["pay.*"]) == Rule(("crypto.*",), ("pay.*",))  # type: ignore[arg-type]
-    assert hash(Rule(["crypto.*"])) == hash(Rule(("crypto.*",)))  # type: ignore[arg-type]
+    assert hash(Rule(["crypto.*"], keys=("*",))) == hash(Rule(("crypto.*",), keys=("*",)))  # type: ignore[arg-type]
     with pytest.raises(TypeError, match=r"^rules: Expected `array`, got `str`"):
         MemoryServer((settings.Rule(("*",), ("crypto.*",), keys="pay.*"),))  # type: ignore[arg-type]
 
@@ -217,6 +217,6 @@ def test_a_ciphertext_that_became_text_gets_its_likely_cause(
 
 def test_the_memory_server_names_invalid_arguments() -> None:
     with pytest.raises(TypeError, match=r"^rules must be Collection of Rule, not Rule$"):
-        MemoryServer(rules=Rule(("*",)))  # type: ignore[arg-type]
+        MemoryServer(rules=Rule(("*",), keys=("*",)))  # type: ignore[arg-type]
     with pytest.raises(TypeError, match=r"^rules\[0\] must be Rule, not dict$"):
         MemoryServer(rules=({"actions": "*"},))  # type: ignore[arg-type]

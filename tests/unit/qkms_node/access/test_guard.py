@@ -41,7 +41,7 @@ def code_of(guard: Guard, *call: object, **more: object) -> str:
 
 
 def test_a_refusal_names_principal_and_action() -> None:
-    guard = Guard((Rule(principals=("*",), actions=("keys.get",)),))
+    guard = Guard((Rule(principals=("*",), actions=("keys.get",), keys=("*",)),))
     guard.require("alice", "keys.get", "k")
     assert guard.allows("alice", "keys.get", "k")
     with pytest.raises(QkmsError) as caught:
@@ -52,7 +52,7 @@ def test_a_refusal_names_principal_and_action() -> None:
 
 def test_ledger_rules_take_effect_as_soon_as_they_are_applied() -> None:
     world = seeded()
-    guard = guard_of(world, Rule(principals=("*",), actions=("keys.get",)))
+    guard = guard_of(world, Rule(principals=("*",), actions=("keys.get",), keys=("*",)))
     assert code_of(guard, "alice", "crypto.encrypt", "payments") == "PERMISSION_DENIED"
     give(world, RuleRecord(("crypto.*",), ("pay*",)))
     assert code_of(guard, "alice", "crypto.encrypt", "payments") == ""
@@ -157,7 +157,7 @@ def test_a_refusal_names_the_expiry_of_a_grant_that_would_have_allowed_the_call(
 
 
 def test_decisions_leave_a_trail_with_context_keys_and_without_values() -> None:
-    guard = Guard((Rule(principals=("*",), actions=("crypto.*",)),))
+    guard = Guard((Rule(principals=("*",), actions=("crypto.*",), keys=("*",)),))
     noted = Trail()
     token = trail.set(noted)
     try:

@@ -28,7 +28,7 @@ NAMES = ("ab", "aba", "b", "bab")
 PATTERNS = (*NAMES, "*", "a*", "*b", "ab*ba", "a*a", "*a*", "b*a*b")
 ACTIONS = ("crypto.encrypt", "keys.get")
 CREATORS = {"alice.key": "alice", "missing": None}
-CONFIGURED = (Rule(principals=("b*",), actions=("keys.get",)),)
+CONFIGURED = (Rule(principals=("b*",), actions=("keys.get",), keys=("*",)),)
 INEFFECTIVE = RuleRecord(("crypto.decrypt",), ("keys/payments",))
 
 

@@ -12,7 +12,7 @@ from qkms_node.config.sections import Rule
 from qkms_node.errors import QkmsError
 
 NAME = "spiffe://example.org/billing"
-EVERYTHING = Rule(principals=("*",), actions=("*",))
+EVERYTHING = Rule(principals=("*",), actions=("*",), keys=("*",))
 ADMINISTRATION = (
     "policies",
     "roles",

@@ -14,7 +14,10 @@ INEFFECTIVE = RuleRecord(("crypto.decrypt",), ("keys/payments",))
 
 
 def test_configured_rules_are_named_by_field():
-    rules = [Rule(principals=("*",), actions=("*",)), Rule(principals=(), actions=("decrypt",), keys=())]
+    rules = [
+        Rule(principals=("*",), actions=("*",), keys=("*",)),
+        Rule(principals=(), actions=("decrypt",), keys=()),
+    ]
     assert [warning.partition(":")[0] for warning in check_configured(rules, ["root "])] == [
         "access.admin",
         *(f"access.rules[1].{field}" for field in ("principals", "actions", "keys")),

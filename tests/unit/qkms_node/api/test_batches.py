@@ -21,7 +21,7 @@ from qkms_node.config.sections import Rule
 pytestmark = [pytest.mark.node, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 RULES = (
-    Rule(principals=("*/alice",), actions=("*",)),
+    Rule(principals=("*/alice",), actions=("*",), keys=("*",)),
     Rule(principals=("*/bob",), actions=("crypto.random",)),
 )
 ALGORITHMS = {"sealing": key_pb2.AES_256_GCM, "hmac": key_pb2.HMAC_SHA256, "kem": key_pb2.ML_KEM_768}

@@ -21,12 +21,12 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 CRYPTO = ("crypto.*",)
 POLICIES = (
-    (PolicyRule(CRYPTO),),
+    (PolicyRule(CRYPTO, keys=("*",)),),
     (PolicyRule(CRYPTO, keys=("a",)),),
-    (PolicyRule(CRYPTO, context_keys=("tenant",)),),
-    (PolicyRule(CRYPTO), PolicyRule(("crypto.decrypt",), allow=False)),
-    (PolicyRule(CRYPTO, grades=(Grade.QKD_PQC,)),),
-    (PolicyRule(CRYPTO, rate_limit=RateLimit(per_minute=60_000, burst=1_000)),),
+    (PolicyRule(CRYPTO, keys=("*",), context_keys=("tenant",)),),
+    (PolicyRule(CRYPTO, keys=("*",)), PolicyRule(("crypto.decrypt",), allow=False)),
+    (PolicyRule(CRYPTO, keys=("*",), grades=(Grade.QKD_PQC,)),),
+    (PolicyRule(CRYPTO, keys=("*",), rate_limit=RateLimit(per_minute=60_000, burst=1_000)),),
 )
 CONTEXTS: tuple[dict[str, str], ...] = ({}, {"tenant": "acme"}, {"tenant": "other"})
 STEPS = 60
@@ -65,7 +65,7 @@ async def test_caches_change_no_response(seed: int, tmp_path: Path) -> None:
     served = 0
     sealed: list[dict[str, Any]] = [{"name": "keys/a", "ciphertext": b"\1\0\0\0\1" + bytes(60)}]
     async with (
-        local_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",)),)) as node,
+        local_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),)) as node,
         AsyncClient(node.profile()) as kms,
         node.channel() as alice,
         node.channel(BOB) as bob,

@@ -38,7 +38,7 @@ WEAK = [
 
 @pytest.fixture
 async def node(tmp_path):
-    async with local_node(tmp_path, (Rule(principals=("*/alice",), actions=("*",)),)) as started:
+    async with local_node(tmp_path, (Rule(principals=("*/alice",), actions=("*",), keys=("*",)),)) as started:
         async with started.channel() as channel:
             await create_key(channel, "cards", exportable=True)
         yield started

@@ -39,9 +39,9 @@ TRACEPARENT = (("traceparent", f"00-{TRACE}-b7ad6b7169203331-01"),)
 
 @pytest.fixture
 async def node(tmp_path):
-    rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
+    rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),)
     async with frontend_node(tmp_path, rules) as started:
-        await started.admin.create_policy("bob", [Rule(("*",))])
+        await started.admin.create_policy("bob", [Rule(("*",), keys=("*",))])
         await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
         started.api = started.node.node._listeners.api
         yield started
@@ -146,11 +146,11 @@ async def test_incidents_and_calls_of_a_stream_have_the_callers_trace(node, monk
 
 async def test_a_chosen_nonce_needs_the_permission_to_decrypt(node):
     uid = await node.kmip.create(attribute("Activation Date", 1, Type.TIME))
-    await node.admin.update_policy("bob", [Rule(("crypto.encrypt",))])
+    await node.admin.update_policy("bob", [Rule(("crypto.encrypt",), keys=("*",))])
     encrypt = (Operation.ENCRYPT, uid, Item(Tag.DATA, Type.BYTES, b"x"))
     nonce = Item(Tag.IV_COUNTER_NONCE, Type.BYTES, bytes(12))
     assert await node.kmip.attempt(encrypt, (*encrypt, nonce), caller=BOB) == [None, Reason.PERMISSION_DENIED]
-    await node.admin.update_policy("bob", [Rule(("keys.export",))])
+    await node.admin.update_policy("bob", [Rule(("keys.export",), keys=("*",))])
     assert await node.kmip.attempt((*encrypt, nonce), caller=BOB) == [None]
 
 

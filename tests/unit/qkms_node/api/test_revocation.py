@@ -127,8 +127,8 @@ async def test_leftovers_are_listed(node):
             "accomplice", actions=["crypto.decrypt"], keys=["cards"], ttl=timedelta(hours=1)
         )
         await thief.add_member("node-9", "127.0.0.9:1", "127.0.0.9:2")
-        await thief.create_policy("wide", [Rule(actions=("*",))])
-    await node.admin.create_policy("honest", [Rule(actions=("keys.get",))])
+        await thief.create_policy("wide", [Rule(actions=("*",), keys=("*",))])
+    await node.admin.create_policy("honest", [Rule(actions=("keys.get",), keys=("*",))])
     await node.admin.add_member("node-8", "127.0.0.8:1", "127.0.0.8:2")
     await node.admin.create_token("honest", ttl=timedelta(hours=1))
     impact = (await node.admin.revoke_certificates(CertificateSelector(principal=BOB.uri))).impact

@@ -46,7 +46,9 @@ RULES = [
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(turns, "TURN_S", 3600.0)  # a batch runs in one step
-    async with frontend_node(tmp_path, (sections.Rule(principals=("*/alice",), actions=("*",)),)) as started:
+    async with frontend_node(
+        tmp_path, (sections.Rule(principals=("*/alice",), actions=("*",), keys=("*",)),)
+    ) as started:
         for key in ("open", "bound", "own", "limited", "denied"):
             await started.admin.create_key(key)
         await started.admin.create_key("mac", algorithm="HMAC_SHA256")
@@ -384,7 +386,7 @@ async def test_each_message_of_a_batch_is_signed_as_it_asks(node, followers, alg
 
 
 async def test_a_batch_of_signatures_has_the_results_and_records_of_single_items(node, followers):
-    await node.admin.update_policy("bob", [Rule(("*",))])
+    await node.admin.update_policy("bob", [Rule(("*",), keys=("*",))])
     await node.transit("keys/derived", type="ed25519", derived=True)
     items = [{"input": encode(bytes([number])), "context": encode(b"c" * (number % 4))} for number in range(1, 9)]
 
@@ -409,7 +411,7 @@ async def test_a_batch_of_signatures_has_the_results_and_records_of_single_items
 
 
 async def test_each_rsa_ciphertext_of_a_batch_gets_its_own_plaintext(node):
-    await node.admin.update_policy("bob", [Rule(("*",))])
+    await node.admin.update_policy("bob", [Rule(("*",), keys=("*",))])
     await node.transit("keys/rsa", type="rsa-2048")
     texts = [encode(bytes([number])) for number in range(3)]
     made = await node.transit("encrypt/rsa", batch_input=[{"plaintext": text} for text in texts])

@@ -146,7 +146,7 @@ def test_reserved_permissions_of_others_are_reported_until_denied():
     world = LedgerWorld()
     service = "spiffe://example/service/*"
     configured = [
-        Rule(principals=("spiffe://example/operator/*", "root", "spiffe://spire/*"), actions=("*",)),
+        Rule(principals=("spiffe://example/operator/*", "root", "spiffe://spire/*"), actions=("*",), keys=("*",)),
         Rule(principals=("job",), actions=("backup.save_to_recovery_key",)),
         Rule(principals=("tenant",), actions=("*",), keys=("tenant.*",)),
         Rule(principals=("script",), actions=("roles.update", "roles.delete", "cluster.*")),

@@ -209,3 +209,10 @@ def test_required_link_keys_need_a_kme_only_if_there_may_be_a_link(tmp_path, oth
     else:
         with pytest.raises(ConfigError, match=r"raft\.link_keys: require_qkd needs a \[qkd\] section"):
             load(path)
+
+
+def test_an_allow_of_an_action_on_keys_must_name_its_keys(tmp_path: Path) -> None:
+    unnamed = GOOD.replace('keys = ["*"]\n', "")
+    with pytest.raises(ConfigError, match=r"access\.rules\[0]\.keys: is missing"):
+        load(write_node_toml(tmp_path, unnamed))
+    assert load(write_node_toml(tmp_path, f'{unnamed}effect = "deny"')).access.rules[0].keys == ("*",)

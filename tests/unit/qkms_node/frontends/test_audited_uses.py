@@ -106,7 +106,7 @@ async def test_an_export_of_many_versions_has_several_records(node, monkeypatch)
 async def test_a_denied_call_is_found_by_its_key_but_is_no_use(node):
     await node.admin.create_key("pay")
     ciphertext = (await node.admin.encrypt("pay", DATA)).ciphertext
-    await node.admin.update_policy("bob", [Rule(("keys.get",))])
+    await node.admin.update_policy("bob", [Rule(("keys.get",), keys=("*",))])
     async with AsyncClient(node.node.profile(BOB)) as bob:
         with pytest.raises(e.PermissionDenied):
             await bob.update_key("pay", allow_leases=True)
@@ -174,7 +174,7 @@ async def test_usage_needs_its_permission_and_stays_within_a_tenant(node):
         assert list((await bob.last_uses(["hr.pay", "shop.cards"])).times) == ["hr.pay"]
         with pytest.raises(e.PermissionDenied):
             await bob.key_usage("shop.cards")
-        await admin.update_policy("bob", [Rule(("keys.get", "keys.list", "audit.query"))])
+        await admin.update_policy("bob", [Rule(("keys.get", "keys.list", "audit.query"), keys=("*",))])
         with pytest.raises(e.PermissionDenied):
             await bob.key_usage()
 

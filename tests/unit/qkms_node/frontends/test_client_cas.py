@@ -36,8 +36,8 @@ NAMES = {
     "operator_cn": (OPERATOR.replace("/", "\\/"), "DNS:operator.example"),
 }
 RULES = (
-    Rule(principals=("*", "*admin", "*/operator/*", NODE, OPERATOR), actions=("*",)),
-    Rule(principals=("external:*/array-1", "external:etsi014/*"), actions=("*",)),
+    Rule(principals=("*", "*admin", "*/operator/*", NODE, OPERATOR), actions=("*",), keys=("*",)),
+    Rule(principals=("external:*/array-1", "external:etsi014/*"), actions=("*",), keys=("*",)),
     Rule(principals=("external:vault/*",), actions=("auth.login",)),
 )
 KEY = "A" * 20, "s" * 43

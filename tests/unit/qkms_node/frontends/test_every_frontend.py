@@ -49,7 +49,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 
 async def only_its_own_action_allowed(node, subject, action):
-    await node.admin.update_policy("bob", [Rule((action,))])
+    await node.admin.update_policy("bob", [Rule((action,), keys=("*",))])
     # A lease stands for encryption and decryption too, and Vault's export first reads the key.
     return lambda row: "OK" if row.use and row.label != "LeaseKey" and "export/" not in row.label else None
 
@@ -60,7 +60,7 @@ async def denied(node, subject, action):
 
 
 async def keys_of_another(node, subject):
-    await node.admin.update_policy("bob", [Rule(("*",), own_keys=True)])
+    await node.admin.update_policy("bob", [Rule(("*",), keys=("*",), own_keys=True)])
     on_one_key = KEY_ACTIONS - {"keys.create", "keys.list", "keys.watch"}
     listings = ("GetLastUses",)
     on_new_keys = "NEW", "ImportKey", "wrapping_key", "REGISTER"
@@ -81,11 +81,13 @@ async def own_keys(node, subject):
 
 
 async def rate_limited(node, subject, action):
-    limited = Rule((action,), rate_limit=RateLimit(per_minute=1, burst=1))
+    limited = Rule((action,), keys=("*",), rate_limit=RateLimit(per_minute=1, burst=1))
     # Buckets go by the name of the rule, so each action gets a policy of its own.
     policy = action.replace("_", "-")
     others = sorted(ACTIONS - {action, "backup.save"})  # which would allow a backup without the limit
-    await node.admin.create_policy(policy, [limited, *(Rule(tuple(others[at::4])) for at in range(4))])
+    await node.admin.create_policy(
+        policy, [limited, *(Rule(tuple(others[at::4]), keys=("*",)) for at in range(4))]
+    )
     await node.admin.update_role("bob", principals=[BOB.uri], policies=[policy])
     with suppress(QkmsError):
         node.node.node.base.guard.require(BOB.uri, action)
@@ -329,7 +331,7 @@ async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
     reached = set()
     admit = node.api.pipeline._admit
     monkeypatch.setattr(node.api.pipeline, "_admit", lambda call: reached.add(call.operation) or admit(call))
-    await node.admin.update_policy("bob", [Rule(("keys.*", "crypto.*"))])
+    await node.admin.update_policy("bob", [Rule(("keys.*", "crypto.*"), keys=("*",))])
     for row in sorted(rows, key=lambda row: row.frontend != "kmip"):
         await row.send(node, subject)
     await node.xks("health")
@@ -361,7 +363,7 @@ async def test_policies_that_sufficed_for_kmip_and_vault_still_do(node):
         ("crypto.derive", lambda row: row.frontend == "vault" and "Mac" in row.method and row.kind == "aes"),
         ("crypto.encrypt", lambda row: row.frontend == "vault" and "datakey/wrapped" in row.label),
     ):
-        await node.admin.update_policy("bob", [Rule((action,))])
+        await node.admin.update_policy("bob", [Rule((action,), keys=("*",))])
         served = {str(row) for row in rows if row.use and await row.send(node, subject) == "OK"}
         implied = {str(row) for row in rows if row.use and sufficed(row)}
         own = {str(row) for row in rows if row.use and row.action == action and "export/" not in row.label}

@@ -42,10 +42,10 @@ SIGN = pb.SignRequest(name="keys/k", message=b"message")
 
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
-    rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
+    rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),)
     limits = sections.LimitsSection(max_concurrent_calls=MAX_CALLS)
     async with frontend_node(tmp_path, rules, limits=limits) as started:
-        await started.admin.create_policy("bob", [Rule(("*",))])
+        await started.admin.create_policy("bob", [Rule(("*",), keys=("*",))])
         await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
         started.api = started.node.node._listeners.api
         started.patch = monkeypatch
@@ -68,7 +68,7 @@ async def denied(node, subject):
 
 
 async def rate_limited(node, subject):
-    await node.admin.update_policy("bob", [Rule(("*",), rate_limit=RateLimit(per_minute=1, burst=1))])
+    await node.admin.update_policy("bob", [Rule(("*",), keys=("*",), rate_limit=RateLimit(per_minute=1, burst=1))])
 
 
 async def unknown_key(node, subject):

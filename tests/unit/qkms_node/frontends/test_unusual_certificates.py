@@ -19,7 +19,7 @@ from qkms_node.telemetry.files import earliest_expiry
 
 pytestmark = pytest.mark.node
 
-RULES = (Rule(principals=("*",), actions=("*",)),)
+RULES = (Rule(principals=("*",), actions=("*",), keys=("*",)),)
 ECDSA_WITH_SHA256 = bytes.fromhex("300a06082a8648ce3d040302")
 END = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
 SLOPPY = {

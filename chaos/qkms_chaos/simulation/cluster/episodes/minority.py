@@ -90,6 +90,6 @@ async def _write(episode: EpisodeContext, node: str) -> None:
     cluster = episode.cluster
     async with cluster.connect(OPERATOR, [node], timeout_s=SERVING_S + 5) as client:
         try:
-            await client.create_policy(f"served-{node}", [Rule(("keys.get",))])
+            await client.create_policy(f"served-{node}", [Rule(("keys.get",), ("*",))])
         except QkmsError as error:
             cluster.runtime.breach("majority-serves", f"{node} does not write: {error}")

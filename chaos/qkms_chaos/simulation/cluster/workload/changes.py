@@ -15,7 +15,7 @@ from qkms_client.errors import OutcomeUnknown
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
 
 POLICY = "services"
-ALLOWED = Rule(("crypto.*", "keys.*", "sessions.*"))
+ALLOWED = Rule(("crypto.*", "keys.*", "sessions.*"), ("*",))
 _DENIABLE = (
     *("crypto.*", "keys.export", "keys.get", "keys.rotate", "keys.disable", "keys.enable"),
     *("keys.compromise", "keys.destroy", "keys.stage", "keys.abort"),

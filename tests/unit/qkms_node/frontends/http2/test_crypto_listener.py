@@ -24,7 +24,7 @@ from qkms_node.frontends.messages import MAX_MESSAGE_BYTES
 from qkms_node.service.work.queue import WorkQueue
 
 RULES = (
-    Rule(principals=("*",), actions=("*",)),
+    Rule(principals=("*",), actions=("*",), keys=("*",)),
     Rule(principals=("*/bob",), actions=("crypto.*",), keys=("cards",), effect="deny"),
 )
 pytestmark = [pytest.mark.node, pytest.mark.asyncio(loop_scope="module")]

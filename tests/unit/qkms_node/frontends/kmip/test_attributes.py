@@ -140,7 +140,7 @@ async def test_digest_needs_the_permission_to_export_and_leaves_the_key_fresh(km
     uid = (await kmip.call(*registration())).get(Tag.UNIQUE_IDENTIFIER)
     digest, fresh = await read_values(kmip, uid, "Digest", "Fresh")
     assert (digest[1].value, fresh) == (hashlib.sha256(bytes(range(32))).digest(), True)
-    await kmip.sdk.create_policy("reader", [Rule(("keys.get",))])
+    await kmip.sdk.create_policy("reader", [Rule(("keys.get",), keys=("*",))])
     await kmip.sdk.create_role("reader", principals=[BOB.uri], policies=["reader"])
     assert await read_values(kmip, uid, "Digest", "Fresh", caller=BOB) == [True]
 

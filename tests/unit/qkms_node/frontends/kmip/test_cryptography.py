@@ -55,7 +55,7 @@ async def client(tmp_path):
 
 async def allow(client, *actions):
     """Returns a client with only these permissions."""
-    await client.kmip.sdk.create_policy("bob", [Rule(actions)])
+    await client.kmip.sdk.create_policy("bob", [Rule(actions, keys=("*",))])
     await client.kmip.sdk.create_role("bob", principals=[BOB.uri], policies=["bob"])
     return client.but(caller=BOB)
 
@@ -229,7 +229,7 @@ async def test_raw_modes_can_be_denied_by_themselves(client, allowed):
     ]
     actions = {Operation.ENCRYPT: "crypto.encrypt_raw", Operation.DECRYPT: "crypto.decrypt_raw"}
     for denied, action in actions.items():
-        await client.kmip.sdk.update_policy("bob", [Rule((allowed,)), Rule((action,), allow=False)])
+        await client.kmip.sdk.update_policy("bob", [Rule((allowed,), keys=("*",)), Rule((action,), allow=False)])
         [other] = actions.keys() - {denied}
         for fields in asked:
             assert f"may not {action}" in (await bob.fail(denied, uid, **fields))[1]

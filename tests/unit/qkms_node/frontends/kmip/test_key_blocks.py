@@ -213,7 +213,9 @@ async def test_register_unwraps(client):
 
 async def test_only_a_caller_that_may_decrypt_with_the_wrapping_key_unwraps(client):
     kek = await client.add_key(key_block(KEK), extractable=False)
-    await client.kmip.sdk.create_policy("bob", [Rule(("keys.export", "keys.import", "crypto.encrypt"))])
+    await client.kmip.sdk.create_policy(
+        "bob", [Rule(("keys.export", "keys.import", "crypto.encrypt"), keys=("*",))]
+    )
     await client.kmip.sdk.create_role("bob", principals=[BOB.uri], policies=["bob"])
     wrapped = aes_key_wrap(KEK, KEY)
     sender = client.but(caller=BOB)
@@ -279,7 +281,9 @@ async def test_a_pair_is_refused_before_its_private_key_exists(client):
         assert problem in (await sender.fail(Operation.CREATE_KEY_PAIR, **request))[1]
         assert len([key async for key in sdk.list_keys()]) == 1
         if action:
-            await sdk.create_policy(name := action.replace(".", "-"), [Rule((action,), own_keys=True)])
+            await sdk.create_policy(
+                name := action.replace(".", "-"), [Rule((action,), keys=("*",), own_keys=True)]
+            )
             await sdk.create_role(name, principals=[BOB.uri], policies=[name])
     await sender.call(Operation.CREATE_KEY_PAIR, **pair_request())
 
@@ -288,7 +292,7 @@ async def test_half_a_pair_is_destroyed_or_named(client, monkeypatch):
     async def refuse(*_):
         raise QkmsError("QUOTA_EXCEEDED", "no room")
 
-    await client.kmip.sdk.create_policy("bob", [Rule(("keys.get", "keys.import"))])
+    await client.kmip.sdk.create_policy("bob", [Rule(("keys.get", "keys.import"), keys=("*",))])
     await client.kmip.sdk.create_role("bob", principals=[BOB.uri], policies=["bob"])
     monkeypatch.setattr(KeyImports, "import_key", refuse)
     assert "remains" not in (await client.fail(Operation.CREATE_KEY_PAIR, **pair_request()))[1]

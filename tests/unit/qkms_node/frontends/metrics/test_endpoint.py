@@ -25,7 +25,7 @@ pytestmark = pytest.mark.node
 
 RULES = (
     Rule(principals=(ALICE.uri,), actions=("metrics.read", "audit.query", "cluster.status")),
-    Rule(principals=(BOB.uri,), actions=("keys.*", "crypto.*")),
+    Rule(principals=(BOB.uri,), actions=("keys.*", "crypto.*"), keys=("*",)),
 )
 
 

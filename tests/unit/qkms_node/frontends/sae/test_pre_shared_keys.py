@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 KEY = bytes(range(100, 132)).hex()
 ROUTERS = Rule(principals=(f"external:psk/{A}",), actions=("northbound.*",), keys=(f"saePairs/{A}/{B}",))
-EVERYBODY = Rule(principals=("*",), actions=("*",))
+EVERYBODY = Rule(principals=("*",), actions=("*",), keys=("*",))
 DRAW = f"/key?remoteSystemID={B}"
 SUITES = ["ECDHE-PSK-AES256-CBC-SHA384", "ECDHE-PSK-CHACHA20-POLY1305"]
 

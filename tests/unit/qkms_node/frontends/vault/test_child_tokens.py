@@ -21,7 +21,10 @@ from qkms_node.service.restore.replay.records import Mutation
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-RULES = (Rule(principals=(ALICE.uri,), actions=("*",)), Rule(principals=(BOB.uri,), actions=("crypto.random",)))
+RULES = (
+    Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),
+    Rule(principals=(BOB.uri,), actions=("crypto.random",)),
+)
 TERRAFORM = {
     "ttl": "1200s",
     "explicit_max_ttl": "1200s",

@@ -27,7 +27,7 @@ ISSUER = Issuer()
 @pytest.fixture
 async def front(tmp_path):
     async with frontend_node(
-        tmp_path, (sections.Rule(principals=(ALICE.uri, PRINCIPAL), actions=("*",)),)
+        tmp_path, (sections.Rule(principals=(ALICE.uri, PRINCIPAL), actions=("*",), keys=("*",)),)
     ) as made:
         await made.admin.create_issuer("ci", **ISSUER.settings())
         yield made

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.node
 
 CODES = {"activecode": "201", "sealedcode": "202", "uninitcode": "203", "haunhealthycode": "205"}
 RULES = (
-    Rule(principals=(ALICE.uri,), actions=("*",)),
+    Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),
     Rule(principals=(BOB.uri,), actions=("crypto.encrypt", "keys.get", "keys.list"), keys=("a", "team:prod:*")),
 )
 

@@ -32,7 +32,7 @@ async def issue_child(vault):
 
 
 async def log_in(vault):
-    await vault.sdk.create_policy("bob", [Rule(("crypto.encrypt",))])
+    await vault.sdk.create_policy("bob", [Rule(("crypto.encrypt",), keys=("*",))])
     await vault.sdk.create_role("bob", principals=[BOB.uri], policies=["bob"])
     token = (await vault.log_in())["client_token"]
     return token, lambda: vault.sdk.revoke_certificates(CertificateSelector(principal=BOB.uri))

@@ -286,7 +286,7 @@ async def test_every_stage_of_undoing_a_trim_gives_a_backup_that_restores(node, 
 
 async def test_name_in_a_backup_evades_no_rule(tmp_path):
     rules = (
-        Rule(principals=(ALICE.uri,), actions=("*",)),
+        Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),
         Rule(principals=(BOB.uri,), actions=("keys.create", "keys.import"), keys=("orders", "team:*")),
     )
     async with frontend_node(tmp_path, rules) as node:
@@ -312,7 +312,7 @@ async def test_import_with_every_hash_and_without_rotation(node):
 
 
 async def test_import_respects_own_keys_and_quotas(tmp_path):
-    async with frontend_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",)),)) as node:
+    async with frontend_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),)) as node:
         await node.admin.create_policy("own", [access.Rule(("keys.*",), own_keys=True)])
         await node.admin.create_role("bob", principals=[BOB.uri], policies=["own"])
         await node.admin.create_tenant("team", max_versions=5)

@@ -38,9 +38,9 @@ async def test_callers_and_keys_of_aws_need_rights_of_their_own(tmp_path):
     fields = ("awsPrincipalArn", "kmsKeyArn")
     xks = XksSection(listen=f"127.0.0.1:{port}", credentials_file=credentials, check_callers=fields)
     rules = (
-        Rule(principals=(ALICE.uri,), actions=("*",)),
-        Rule(principals=(CALLER["awsPrincipalArn"],), actions=("crypto.*", "keys.get")),
-        Rule(principals=(CALLER["kmsKeyArn"],), actions=("crypto.encrypt",)),
+        Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),
+        Rule(principals=(CALLER["awsPrincipalArn"],), actions=("crypto.*", "keys.get"), keys=("*",)),
+        Rule(principals=(CALLER["kmsKeyArn"],), actions=("crypto.encrypt",), keys=("*",)),
     )
     async with local_node(tmp_path, rules, integrations=IntegrationsSection(xks=xks)) as node:
         await create_key(node.channel(), "archive")
@@ -64,10 +64,10 @@ async def test_callers_and_keys_of_aws_need_rights_of_their_own(tmp_path):
 async def test_the_documented_patterns_admit_one_account_and_its_services(tmp_path, monkeypatch):
     fields = ("awsPrincipalArn", "kmsKeyArn")
     monkeypatch.setattr(frontend_node, "XksSection", partial(XksSection, check_callers=fields))
-    rules = (Rule(principals=(ALICE.uri, BOB.uri), actions=("*",)),)
+    rules = (Rule(principals=(ALICE.uri, BOB.uri), actions=("*",), keys=("*",)),)
     async with frontend_node.frontend_node(tmp_path, rules) as node:
         await node.admin.create_key("archive")
-        await node.admin.create_policy("aws", [PolicyRule(("crypto.encrypt",))])
+        await node.admin.create_policy("aws", [PolicyRule(("crypto.encrypt",), keys=("*",))])
         patterns = re.findall(r"--principal '(.*?)'", PAGE.read_text())
         await node.admin.create_role("account", principals=[*patterns, "arn:aws:kms:*"], policies=["aws"])
 

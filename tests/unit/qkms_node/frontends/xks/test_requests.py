@@ -141,7 +141,9 @@ async def test_ids_may_have_capitals_but_no_mount(node):
 
 async def test_a_key_outside_the_policy_looks_like_a_missing_one(tmp_path):
     only_reads = Rule(principals=(BOB.uri,), actions=("keys.get",), keys=("archive",))
-    async with frontend_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",)), only_reads)) as node:
+    async with frontend_node(
+        tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)), only_reads)
+    ) as node:
         for key in ("archive", "other"):
             await node.admin.create_key(key)
         assert read_error(await node.xks("keys/archive/encrypt", **ENCRYPT)) == (403, "AccessDeniedException")
@@ -151,7 +153,7 @@ async def test_a_key_outside_the_policy_looks_like_a_missing_one(tmp_path):
 
 
 async def test_an_unmet_condition_is_not_reported_as_a_missing_policy(tmp_path):
-    async with frontend_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",)),)) as node:
+    async with frontend_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),)) as node:
         await node.admin.create_key("archive")
         await node.admin.create_policy("aws", [PolicyRule(("crypto.*",), ("archive",), context_keys=("tenant",))])
         await node.admin.create_role("aws", policies=["aws"], principals=[BOB.uri])

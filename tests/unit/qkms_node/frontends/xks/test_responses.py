@@ -24,7 +24,7 @@ pytestmark = pytest.mark.node
 
 KEY = "A" * 20, "s" * 43
 FILE = f'[[credentials]]\naccess_key_id = "{KEY[0]}"\nsecret_access_key = "{KEY[1]}"\nprincipal = "aws"\n'
-RULES = (Rule(principals=(ALICE.uri, "aws"), actions=("*",)),)
+RULES = (Rule(principals=(ALICE.uri, "aws"), actions=("*",), keys=("*",)),)
 
 
 @pytest.fixture

@@ -40,7 +40,7 @@ KINDS = {
     "team:vault": {"transit": TransitRecord(), "deletion_protection": True},
     "kmip-a": {"kmip": KmipRecord(AES_256, restrictions=Restrictions(activate_s=1))},
 }
-RULES = (Rule(("*",), ("*",)), Rule(("limited",), ("keys.update",), effect="deny"))
+RULES = (Rule(("*",), ("*",), keys=("*",)), Rule(("limited",), ("keys.update",), effect="deny"))
 DEMANDS = {"required_grade": 2, "refuse_relays": True, "max_qber": 0.05, "required_context": ("tenant",)}
 NEED_VERSION_12 = {
     "an object gets no other version",

@@ -235,7 +235,7 @@ async def test_a_damaged_chain_is_not_overwritten_at_the_next_start(tmp_path: Pa
 
 
 async def test_a_flood_of_refused_calls_is_counted_and_recorded_when_the_node_stops(tmp_path: Path) -> None:
-    rules = (Rule(principals=(ALICE.uri,), actions=("*",)),)
+    rules = (Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),)
     async with local_node(tmp_path, rules) as node:
         async with client_of(node, Identity("service", "eve")) as eve:
             for _ in range(3 * ONE_BY_ONE):

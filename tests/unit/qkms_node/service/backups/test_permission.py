@@ -13,7 +13,7 @@ from qkms_node.config.sections import Rule
 pytestmark = pytest.mark.node
 
 RULES = (
-    Rule(principals=(ALICE.uri,), actions=("*",)),
+    Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),
     Rule(principals=(BOB.uri,), actions=("backup.save_to_recovery_key",)),
 )
 

@@ -79,7 +79,9 @@ class Node:
         proposer = Proposer(self.replica, 1.0)
         self.materials = Materials(self.store, self.roots, factory, proposer, freshness)
         versions = Versions(self.store, self.roots, freshness, MissedVersions(self.store, proposer, now_ms))
-        self.crypto = Encryption(Guard([Rule(principals=("*",), actions=("*",))]), versions, WorkQueue())
+        self.crypto = Encryption(
+            Guard([Rule(principals=("*",), actions=("*",), keys=("*",))]), versions, WorkQueue()
+        )
 
 
 class Pair:

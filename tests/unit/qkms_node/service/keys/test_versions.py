@@ -78,7 +78,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
         c.ActivateRoot(1),
     ):
         require_accepted(await proposer.submit(command))
-    guard = Guard((Rule(principals=("*",), actions=("*",)),))
+    guard = Guard((Rule(principals=("*",), actions=("*",), keys=("*",)),))
     work = WorkQueue()
     factory = VersionFactory(store, roots, work)
     versions = Versions(store, roots, freshness, MissedVersions(store, proposer, now_ms))

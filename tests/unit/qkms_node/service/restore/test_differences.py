@@ -130,7 +130,8 @@ def test_an_outdated_rule_comes_first(options):
     access, raft = compare().differences
     assert (access.may_weaken, raft.may_weaken, set(access.nodes)) == (True, False, set(deploy("new").members))
     assert access.changes == (
-        'access.rules now has {principals = ["spiffe://qkms/service/retired"], actions = ["crypto.decrypt"]}',
+        'access.rules now has {principals = ["spiffe://qkms/service/retired"], actions = ["crypto.decrypt"], '
+        'keys = ["*"]}',
     )
     follow_report()
 
