@@ -144,6 +144,13 @@ def explain_peer_refusal(view: View, chain: Chain, principal: str) -> str:
     return ""
 
 
+def is_members_own(view: View, chain: Chain, node_id: str) -> bool:
+    """Whether a member has reported this certificate as its own, or has reported none. Any thread may call it."""
+    with view() as state:
+        reported = state.certificates.in_use.get(node_id)
+        return not reported or _read(chain.certificates[0]).fingerprint in reported
+
+
 def describe_revocation(certificate: CertificateId, record: RevocationRecord) -> str:
     """Says when the certificate or its CA was revoked."""
     when = f"{datetime.fromtimestamp(record.revoke_ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"

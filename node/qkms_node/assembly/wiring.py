@@ -5,7 +5,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from qkms.tls import Chain
-from qkms_node.access.revocations import explain_peer_refusal
+from qkms_node.access.revocations import explain_peer_refusal, is_members_own
 from qkms_node.assembly.links import make_links, uses_qkd
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config
@@ -44,6 +44,10 @@ def make_replica_factory(config: Config, links: Links) -> Callable[[StateMachine
             assert isinstance(machine, LedgerStore)
             return explain_peer_refusal(machine.view, chain, node_uri(config.tls.trust_domain, peer))
 
+        def is_known(peer: str, chain: Chain) -> bool:
+            assert isinstance(machine, LedgerStore)
+            return is_members_own(machine.view, chain, peer)
+
         def is_report(witness: str, command: bytes) -> bool:
             assert isinstance(machine, LedgerStore)
             with machine.view() as state:
@@ -60,6 +64,7 @@ def make_replica_factory(config: Config, links: Links) -> Callable[[StateMachine
                 config.tls.trust_domain,
                 raft.require_hybrid,
                 explain_refusal,
+                is_known,
             ),
             data_dir=config.node.data_dir / "raft",
             state_machine=machine,

@@ -30,6 +30,7 @@ class Tls:
         require_hybrid: Whether to refuse a classical key exchange.
         explain_refusal: Takes a peer's id and its verified chain. Returns the reason to refuse that peer now, or
             "" to accept it.
+        is_known: Takes the same. Returns whether the peer's address may be learnt from its connection.
     """
 
     ca: Path
@@ -38,6 +39,7 @@ class Tls:
     trust_domain: str = "qkms.dev"
     require_hybrid: bool = False
     explain_refusal: Callable[[str, Chain], str] = field(default=lambda _peer, _chain: "", compare=False)
+    is_known: Callable[[str, Chain], bool] = field(default=lambda _peer, _chain: True, compare=False)
 
 
 @dataclass(frozen=True)

@@ -83,7 +83,8 @@ class Round:
         """Notes the *origin*: the IP address `host`, from which the member configured at `address` has connected.
 
         The member's name may still resolve to its previous address, or to none. So the origin is tried once, after
-        the resolved addresses. That is safe, because TLS checks who answers there.
+        the resolved addresses. TLS checks only the name of whoever answers there, so call this only for the
+        member's own certificate. Any signing node's CA could issue another one with that name.
         """
         name, port = split_address(address)
         if _numeric(name, port) is None:
