@@ -196,7 +196,7 @@ PAST_FAULTS: dict[str, PastFault] = {
         (
             Edit(
                 f"{NODE}/ledger/members/rules.py",
-                "revoke_intermediate(state, member.node_id, command.request)",
+                "revoke_intermediates(state, member.node_id, command.request)",
                 "pass",
             ),
         ),
@@ -207,7 +207,7 @@ PAST_FAULTS: dict[str, PastFault] = {
         (
             Edit(
                 f"{NODE}/ledger/certificates/revocations.py",
-                "end_holdings(state, command.selector, command.request)",
+                "end_holdings(state, list_holdings(state, command.selector), command.request)",
                 "pass",
             ),
         ),

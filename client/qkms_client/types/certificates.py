@@ -34,7 +34,7 @@ class CertificateSelector:
     only what that CA has signed itself. Begin it with `0x` if it has no letters, and so could be decimal.
     `principal`: its lineages that began before `issued_before`, by default now.
     `issuer` (SHA-256 of a CA's public key, in hexadecimal): all with that CA in their chain, except those that the
-    inventory had before `keep_known_before`.
+    inventory had before `keep_known_before`. `nodes/ID` stands for every intermediate CA that this node has held.
 
     `certificates` (PEM or DER) begins with the certificate that `serial`, or else `issuer`, names. Give it if you
     have it: with its chain, it spares other CAs' equal serial numbers; a CA may be followed by the CAs under it.

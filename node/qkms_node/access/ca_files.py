@@ -20,6 +20,7 @@ from qkms.pki.hierarchy import (
     list_above,
     parse_certificates,
 )
+from qkms.pki.intermediates import Intermediate, read_intermediate
 from qkms.tls import TlsFilesError
 from qkms.tls.reload import Reloader
 from qkms_node.access.ca_bundles import read_bundle
@@ -55,6 +56,11 @@ class KnownCas:
         """Every CA."""
         return tuple(dict.fromkeys((*self.cluster, *self.anchors)))
 
+    @cached_property
+    def intermediates(self) -> tuple[Intermediate, ...]:
+        """The nodes' CAs in `tls.ca`, which are those that the root's folder had recorded when it was copied."""
+        return tuple(filter(None, (read_intermediate(ca.der) for ca in self.cluster)))
+
     def complete(self, certificate: CertificateId, anchor: str) -> CertificateId:
         """Adds the CAs above the end of a certificate's chain, whose fingerprint is `anchor`."""
         key = anchor, certificate.platform or ""
@@ -82,7 +88,7 @@ class CaFiles:
     """
 
     def __init__(
-        self, cluster: Path, listeners: Sequence[tuple[ExternalNames, Path]], domains: Mapping[str, Path]
+        self, cluster: Path, listeners: Sequence[tuple[ExternalNames, Path]] = (), domains: Mapping[str, Path] = {}
     ) -> None:
         self._cluster = _File(cluster, Path.read_bytes)
         self._listeners = [(names, _File(path, Path.read_bytes)) for names, path in listeners]

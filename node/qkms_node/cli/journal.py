@@ -14,7 +14,6 @@ from qkms_node.config.node import Config
 from qkms_node.consensus.journal.listing import list_journal
 from qkms_node.ledger.history.doubtful import Doubtful
 from qkms_node.service.cluster import failover, losses
-from qkms_node.service.cluster.removed_cas import list_unknown_cas
 from qkms_node.setup.enrol_section import add_enrol_section
 
 _LOSS_WARNING = """\
@@ -43,7 +42,7 @@ Keep this node at its address: the old nodes stop serving when they reach it the
 release before 0.5.0, a majority of them forms a second cluster. See docs/operate/recovery.md."""
 
 _UNKNOWN_CAS = """\
-The files of {nodes} can still issue certificates, because this node does not know their CAs.
+The files of {nodes} may still issue certificates, because this node does not know their CAs.
 Revoke those yourself: see docs/operate/certificates.md#a-compromised-signing-node."""
 
 _DOUBTFUL = """
@@ -167,8 +166,8 @@ def continue_alone(
             refusal = [f"\nWith --yes alone, this command will refuse, because {newer}"] if newer else []
             raise NotChanged("\n".join([warning, *doubtful, *refusal]))
         state = losses.compute_state(survivor)
-        signers = [other for other in list_unknown_cas(state) if other != me]
         signing = {other for other, settings in state.member_settings.items() if "signing" in settings.duties}
+        signers = sorted(other for other in signing - {me} if not state.member_settings[other].ca_key)
         asyncio.run(
             failover.fail_over(
                 config,

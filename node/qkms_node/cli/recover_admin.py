@@ -18,6 +18,7 @@ import grpc
 import tomli_w
 
 from qkms.cli.times import TimeType
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.bounded import read_file
 from qkms.fs.pem import read_pem
@@ -26,7 +27,7 @@ from qkms.pki.authority import Authority, Subject
 from qkms.pki.chains import to_pem
 from qkms.pki.development import MAX_COMMON_NAME
 from qkms.pki.identifiers import read_identifiers, split_certificates
-from qkms.pki.revocation_files import FileRefused, select_ca
+from qkms.pki.revocation_files import NODES, FileRefused, select_ca
 from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
 from qkms.v1 import certificate_pb2 as pb
 from qkms.v1.certificate_pb2_grpc import CertificateServiceStub
@@ -53,7 +54,13 @@ class AdministratorNotRecovered(Exception):
     metavar="PRINCIPAL",
     help="Another principal that a thief controls; may be repeated.",
 )
-@click.option("--revoke-issuer", "issuer", type=PATH, metavar="FILE", help="A CA whose key the thief has.")
+@click.option(
+    "--revoke-issuer",
+    "issuer",
+    type=PATH,
+    metavar="nodes/ID|FILE",
+    help="The node whose CAs the thief has, or a stolen CA.",
+)
 @click.option(
     "--keep-known-before",
     "keep",
@@ -125,6 +132,14 @@ def _select_ca(issuer: Path | None, keep: datetime | None) -> pb.CertificateSele
         if keep is not None:
             raise click.UsageError("--keep-known-before needs --revoke-issuer")
         return None
+    is_node = issuer.as_posix().startswith(NODES) and not lookup.is_visible(issuer)
+    selector = pb.CertificateSelector(issuer=issuer.as_posix()) if is_node else _read_ca(issuer)
+    if keep is not None:
+        selector.keep_known_before.FromDatetime(keep)
+    return selector
+
+
+def _read_ca(issuer: Path) -> pb.CertificateSelector:
     try:
         named = select_ca(read_file(issuer))
     except (OSError, FileRefused) as error:
@@ -132,10 +147,7 @@ def _select_ca(issuer: Path | None, keep: datetime | None) -> pb.CertificateSele
         raise click.UsageError(f"--revoke-issuer: {issuer} is not a readable PEM certificate {problem}") from None
     for ca in named.spared:
         click.echo(f"only the first CA of {issuer} counts; {ca.name}, which is above it, stays valid", err=True)
-    selector = pb.CertificateSelector(issuer=named.certificate.key_hash, certificates=named.pem)
-    if keep is not None:
-        selector.keep_known_before.FromDatetime(keep)
-    return selector
+    return pb.CertificateSelector(issuer=named.certificate.key_hash, certificates=named.pem)
 
 
 def _prepare_issue(config: Config, principal: str, folder: Path) -> Authority:

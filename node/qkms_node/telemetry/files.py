@@ -13,7 +13,7 @@ from prometheus_client.registry import Collector
 
 from qkms.fs import lookup
 from qkms.fs.pem import read_pem
-from qkms.pki.intermediates import CaFiles, is_node_intermediate
+from qkms.pki.intermediates import CaFiles, read_intermediate
 from qkms.tls import describe_certificate
 from qkms_node.config.certificate_files import list_certificate_files
 from qkms_node.config.node import Config
@@ -57,7 +57,7 @@ def earliest_expiry(path: Path, *, with_intermediates: bool = True) -> datetime 
     """The earliest end of validity among the certificates of a PEM file: a chain is only valid as a whole."""
     try:
         found = map(ssl.PEM_cert_to_DER_cert, _CERTIFICATE.findall(read_pem(read_ca(path)).decode()))
-        counted = [der for der in found if with_intermediates or not is_node_intermediate(der)]
+        counted = [der for der in found if with_intermediates or not read_intermediate(der)]
         end = min(ssl.cert_time_to_seconds(describe_certificate(der)["notAfter"]) for der in counted)
     except OSError, ValueError:
         return None

@@ -14,6 +14,8 @@ from qkms.pki.hierarchy import (
 )
 
 MAX_CERTIFICATES = 100
+NODES = "nodes/"
+"""In place of a CA's file, `nodes/ID` names every CA that a node has held."""
 _MAX_LISTED = 5
 
 

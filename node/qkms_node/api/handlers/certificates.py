@@ -1,11 +1,14 @@
 """Implements CertificateService: revocations, the inventory, and recovering an administrator."""
 
+import re
+
 from google.protobuf.timestamp_pb2 import Timestamp
 from msgspec.structs import replace
 
+from qkms.key_ids import BASIC_NAME
 from qkms.pki.hierarchy import parse_certificates
 from qkms.pki.identifiers import split_certificates
-from qkms.pki.revocation_files import MAX_CERTIFICATES
+from qkms.pki.revocation_files import MAX_CERTIFICATES, NODES
 from qkms.serials import parse_decimal_serial, parse_serial, read_lineage
 from qkms.v1 import certificate_pb2 as pb
 from qkms_node.api.caller import Caller
@@ -119,7 +122,7 @@ class CertificateHandlers(Handlers):
         if len(request.also_revoke) > MAX_ALSO_REVOKED:
             raise InvalidField("also_revoke", f"has more than {MAX_ALSO_REVOKED} principals")
         stolen_ca = _parse_target(request.stolen_ca) if request.HasField("stolen_ca") else None
-        if stolen_ca is not None and (stolen_ca.selector.serial or not stolen_ca.selector.issuer):
+        if stolen_ca is not None and (request.stolen_ca.serial or not request.stolen_ca.issuer):
             raise InvalidField("stolen_ca", "must name an issuer")
         records = await self._recovery.recover(
             caller.principal,
@@ -148,6 +151,8 @@ def _identify_revocation(caller: Caller, request: pb.RevokeCertificatesRequest, 
 
 
 def _parse_target(message: pb.CertificateSelector) -> Target:
+    if message.issuer.startswith(NODES):
+        return _parse_node(message)
     selector = _parse_selector(message)
     if not message.certificates:
         return Target(selector, parse_decimal_serial(message.serial))
@@ -164,6 +169,15 @@ def _parse_target(message: pb.CertificateSelector) -> Target:
     if not (found[0].serial == selector.serial if selector.serial else found[0].key_hash == selector.issuer):
         raise InvalidField("selector.certificates", "must begin with the one that serial, or else issuer, names")
     return Target(selector, certificates=found)
+
+
+def _parse_node(message: pb.CertificateSelector) -> Target:
+    node_id = message.issuer.removeprefix(NODES)
+    if not re.fullmatch(BASIC_NAME, node_id):
+        raise InvalidField("selector.issuer", "must have a node's id after nodes/: 1 to 63 of a-z 0-9 . _ -")
+    if message.serial or message.principal or message.certificates or message.HasField("issued_before"):
+        raise InvalidField("selector", "names a node's CAs, which goes only with keep_known_before")
+    return Target(Selector(keep_known_before_ms=_parse_time(message, "keep_known_before")), node_id=node_id)
 
 
 def _parse_selector(message: pb.CertificateSelector) -> Selector:

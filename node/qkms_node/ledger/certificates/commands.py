@@ -22,11 +22,15 @@ class RevokeCertificates(Mutation, frozen=True, tag="revoke_certificates"):
 
     With `at_most_now`, the ledger lowers each time in the selector to its own time if that is earlier. A proposer
     can then give NOW to mean "up to the moment when this is applied". It needs cluster version 13.
+
+    `administrators` has patterns of principals. The tokens that the revoked certificates have issued to those end
+    too. The proposer names them, because the ledger does not know the nodes' `[access]`.
     """
 
     selector: Annotated[Selector, Since(11, when=_names_serial_and_issuer)]
     reason: str = ""
     at_most_now: Annotated[bool | msgspec.UnsetType, Since(13)] = msgspec.UNSET
+    administrators: Annotated[tuple[str, ...] | msgspec.UnsetType, Since(22)] = msgspec.UNSET
 
     FACTS = Facts(since=8, room=Room.WITHDRAWAL, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())
 

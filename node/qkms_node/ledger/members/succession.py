@@ -7,23 +7,29 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from qkms_node.ledger.commands import AddMember, Outcome, ReportSettings
-from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_5, cluster_version
+from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_5, RELEASE_0_14, cluster_version
 from qkms_node.ledger.members.records import FormerMemberRecord, MemberRecord, MemberRole, SettingsRecord
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.sites.topology import read_topology
 from qkms_node.ledger.state import Refusal, State
 
 MAX_FORMER = 32
+MAX_EARLIER_CAS = 100
 
 
 @applies(ReportSettings)
 def report_settings(state: State, command: ReportSettings) -> Outcome:
-    """Records a member's settings."""
+    """Records a member's settings, and keeps the CAs that it has held before."""
     if command.node_id not in state.members:
         raise Refusal("NOT_A_MEMBER", f"{command.node_id} is no member of this cluster", node_id=command.node_id)
-    if state.member_settings.get(command.node_id) == command.settings:
+    known = state.member_settings.get(command.node_id)
+    settings = command.settings
+    if cluster_version(state) >= RELEASE_0_14:
+        earlier = tuple(each for each in (known.cas if known else ()) if each != settings.ca_key)
+        settings = replace(settings, earlier_cas=earlier[-MAX_EARLIER_CAS:] or UNSET)
+    if known == settings:
         return Outcome(state.revision, note="already reported")
-    state.member_settings[command.node_id] = command.settings
+    state.member_settings[command.node_id] = settings
     return Outcome(state.revision + 1, changed=True)
 
 

@@ -24,7 +24,7 @@ from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.certificates.matching import find_revoked_issuer, read_node_id
 from qkms_node.ledger.certificates.records import RevocationRecord, Selector
 from qkms_node.pki.csr import node_uri
-from qkms_node.service.certificates.impact import assess
+from qkms_node.service.certificates.impact import assess, list_lockouts
 from qkms_node.service.certificates.inventory import Inventory
 from qkms_node.service.certificates.resolution import Target
 from qkms_node.service.certificates.use_cases import Revocations, make_single_request
@@ -100,10 +100,10 @@ class AdministratorRecovery:
                 selectors += [replace(each, keep_known_before_ms=kept_ms) for each in resolution.selectors]
                 if obstacle := assess(state, resolution, None, (), lambda *_: False).obstacle:
                     raise QkmsError("REVOCATION_UNSAFE", f"nothing was revoked: {obstacle}")
-                if resolution.risks:
+                if risks := [*resolution.risks, *list_lockouts(state, resolution)]:
                     raise QkmsError(
                         "REVOCATION_UNSAFE",
-                        f"nothing was revoked: {'; '.join(resolution.risks)}. Or leave out --revoke-issuer, and "
+                        f"nothing was revoked: {'; '.join(risks)}. Or leave out --revoke-issuer, and "
                         "use qkms cert revoke afterwards",
                     )
             if find_revoked_issuer(state, new_issuers) or any(each.issuer in new_issuers for each in selectors):
@@ -120,7 +120,9 @@ class AdministratorRecovery:
     async def _revoke(self, caller: str, selector: Selector) -> RevocationRecord:
         with self._store.view() as state:
             fixed = self._revocations.fix_times(state, selector)
-        command = self._revocations.build_command(make_single_request(caller), selector, fixed, REASON)
+            administrators = self._revocations.list_administrators(state)
+        request = make_single_request(caller)
+        command = self._revocations.build_command(request, selector, fixed, REASON, administrators)
         outcome = await self._proposer.execute(command)
         assert outcome.revocation is not None
         return outcome.revocation

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from qkms.access_patterns import EXTERNAL
 from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.access.tokens import list_lineage
-from qkms_node.ledger.certificates.holdings import list_holdings
+from qkms_node.ledger.certificates.holdings import list_holdings, list_issued
 from qkms_node.ledger.certificates.inventory import find_member_certificate
 from qkms_node.ledger.certificates.matching import any_covers, find_revocation, read_node_id
-from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord, Selector
+from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord, Selector, Source
 from qkms_node.ledger.certificates.revocations import (
     find_replaced,
     find_selectors,
@@ -51,10 +51,12 @@ def assess(
     caller: CertificateId | None,
     admins: tuple[str, ...],
     allows: Callable[[str, str], bool],
+    administrators: Sequence[str] = (),
 ) -> Impact:
     """The impact of a revocation that `caller` requests.
 
     `admins`: the patterns of `access.admin`. `allows`: whether a principal has an action.
+    `administrators`: see RevokeCertificates.
     """
     selector = resolution.selectors[0]
     selectors = {key: each for named in resolution.selectors for key, each in find_selectors(state, named).items()}
@@ -79,7 +81,7 @@ def assess(
     lost = {*members, *(n for n, own in in_use.items() if own and find_revocation(state, own))}
 
     may_be_behind = bool(selector.issued_before_ms and find_open_rewind(state, state.time_ms))
-    risks = list(resolution.risks)
+    risks = [*resolution.risks, *list_lockouts(state, resolution)]
     if find_replaced(state, selector):
         risks.append(
             "it replaces a revocation of that principal whose time is in the future, so make sure that the nodes' "
@@ -94,7 +96,9 @@ def assess(
 
     logins = list_ended_logins(state, selectors)
     invited = list_ended_invitations(state, selectors)
-    holdings = list_holdings(state, selector)
+    holdings = list(
+        dict.fromkeys([*list_holdings(state, selector), *list_issued(state, selectors, administrators)])
+    )
     ended = {*holdings, *(f"tokens/{name}" for name in logins), *(f"joinTokens/{name}" for name in invited)}
     for token in state.tokens.values() if holdings else ():
         if token.parent and any(f"tokens/{each.token_id}" in ended for each in list_lineage(state, token)):
@@ -113,6 +117,26 @@ def assess(
         warnings=[*resolution.warnings, *[BEHIND] * may_be_behind],
         is_recognised=resolution.is_recognised,
     )
+
+
+def list_lockouts(state: State, resolution: Resolution) -> list[str]:
+    """Returns a risk if a CA of the nodes is revoked together with the honest certificates that it has renewed."""
+    cas = {each.issuer for each in resolution.selectors if not (each.serial or each.keep_known_before_ms)}
+    is_held = any(each.ca_key in cas for each in state.member_settings.values())  # Its reports may be under way.
+    renewed = {
+        record.id.principal
+        for record in state.certificates.values()
+        if record.source is Source.RENEWED
+        and record.expire_ms > state.time_ms
+        and not (cas.isdisjoint(record.id.issuers) or find_revocation(state, record.id))
+    }
+    if not (renewed or is_held):
+        return []
+    example = f", such as {min(renewed)}" if renewed else ""
+    return [
+        f"it locks out every client that has renewed its certificate under that CA{example} (--keep-known-before "
+        "spares those from before a theft)"
+    ]
 
 
 def _find_in_use(state: State, node_id: str) -> CertificateId | None:

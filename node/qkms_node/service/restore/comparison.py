@@ -25,7 +25,7 @@ from qkms_node.ledger.keys.widening import OF_KMIP, list_widened, read_settings
 from qkms_node.ledger.roots.exposure import find_exposed_epoch, get_exposure, is_recorded
 from qkms_node.ledger.sessions.records import SessionState
 from qkms_node.ledger.state import State
-from qkms_node.service.restore.leftovers import LOST_NODE
+from qkms_node.service.restore.lost_nodes import LOST_NODE
 from qkms_node.service.restore.replay.keys import describe_setting
 from qkms_node.service.restore.replay.narrowing import narrow_policy, narrow_role
 

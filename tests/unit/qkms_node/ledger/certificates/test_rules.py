@@ -27,7 +27,7 @@ from qkms_node.ledger.members.cluster_version import (
 )
 from qkms_node.ledger.members.records import MemberRecord, MemberRole, SettingsRecord
 from qkms_node.ledger.store.snapshot import restore, snapshot
-from qkms_node.service.cluster.removed_cas import list_valid_cas
+from qkms_node.service.certificates.node_cas import list_valid_cas
 
 ROOT = "0" * 64
 STOLEN = "1" * 64
@@ -88,7 +88,7 @@ def test_a_removal_revokes_the_members_ca_but_not_its_known_certificates():
     assert find_revocation(world.state, honest) is None
     assert find_revocation(world.state, forged).reason == "its node node-2 was removed"
     assert STOLEN in [selector.issuer for selector in list_audited(world)], "a restore must repeat it"
-    assert list_valid_cas(world.state) == []
+    assert list_valid_cas(world.state, ()) == []
 
 
 @pytest.mark.parametrize("case", ["shared", "root", "full inventory"])
@@ -104,11 +104,11 @@ def test_a_removal_keeps_a_ca_whose_revocation_would_hurt_others(monkeypatch, ca
     assert world.do(c.RemoveMember(request(), "node-2")).changed
     assert find_revoked_issuer(world.state, [ca_key]) is None
 
-    (finding,) = list_valid_cas(world.state)
+    (finding,) = list_valid_cas(world.state, ())
     assert f"qkms cert revoke --issuer {ca_key} --keep-known" in finding
     assert ("first move node-1 to another CA" in finding) == (case != "full inventory")
     world.do(c.RevokeCertificates(request(), Selector(issuer=ca_key), ""))
-    assert list_valid_cas(world.state) == []
+    assert list_valid_cas(world.state, ()) == []
 
 
 @pytest.mark.parametrize("version", [RELEASE_0_12, RELEASE_0_13])

@@ -8,10 +8,10 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.sites.records import AttachmentRecord, DeclarationRecord, RootPolicy
-from qkms_node.ledger.sites.topology import DECLARATION, get_declaration, read_topology
+from qkms_node.ledger.sites.topology import get_declaration, read_topology
 from qkms_node.ledger.store.snapshot import snapshot
 from qkms_node.service.keys.rotation_steps import choose_step
-from qkms_node.service.restore.leftovers import note_preferences, revoke_lost_members
+from qkms_node.service.restore.leftovers import note_preferences
 from qkms_node.service.restore.replay.findings import Findings
 
 PQC, PREFER, REQUIRE = RootPolicy
@@ -56,14 +56,3 @@ def test_an_automatic_rotation_waits_for_the_new_root():
     assert choose_step(new.state, new.state.keys["payments"], 1, new.time_ms) is None
     new.root(2, Grade.PQC)
     assert choose_step(new.state, new.state.keys["payments"], 1, new.time_ms) is not None
-
-
-def test_a_lost_witness_is_revoked_although_no_new_member_has_its_id():
-    lost = begin(12)
-    findings = Findings()
-    for node in NODES:
-        lost.state.members[node] = MemberRecord(node, "raft", "rpc", node, MemberRole.VOTER)
-    lost.state.declarations[DECLARATION] = DeclarationRecord({"north": NODES}, witnesses=NODES[2:])
-    revoke_lost_members(lost.state, 100, "example", [], 200_000, findings)
-    revoked = [each.selector.principal for each in lost.state.revocations.values()]
-    assert (revoked, len(findings.unapplied)) == ([f"spiffe://example/node/{NODES[2]}"], 2)

@@ -6,6 +6,7 @@ from one_node.local_node import config
 from qkms.audit import Head
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb
+from qkms_node.access.ca_files import KnownCas
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId, Selector
@@ -40,6 +41,7 @@ def test_revocation_by_issuer_and_serial_is_replayed(tmp_path):
         (),
         ("node-1",),
         Deployment({}, {}, read_topology(backup)),
+        KnownCas(),
     )
     plan_restore(
         Draft(backup, tail, pb.RestoreOptions(has_audit=True), target.now_ms), pb.BackupHeader(), target, 0, b""
