@@ -1,5 +1,7 @@
-"""Nothing in the place of a batch's verification is true, unless the signature or MAC is valid."""
+"""Nothing in the place of a verification is true, unless the signature or MAC is valid."""
 
+import asyncio
+import pickle
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -12,8 +14,14 @@ pytestmark = pytest.mark.node
 
 
 @pytest.fixture(scope="module")
-def kms():
-    with MemoryServer() as server, server.client("operator") as client:
+def server():
+    with MemoryServer() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def kms(server):
+    with server.client("operator") as client:
         client.create_key("signs", algorithm="ED25519")
         client.create_key("macs", algorithm="HMAC_SHA256")
         yield client
@@ -58,3 +66,19 @@ def test_a_worker_of_a_thread_pool_can_raise_the_error(kms):
 def test_an_item_that_was_never_sent_is_not_true():
     with pytest.raises(TypeError, match="not a result"):
         bool(batch.verify("signs", b"pay", bytes(64), version=1))
+
+
+@pytest.mark.parametrize(("method", "key"), [("verify", "signs"), ("verify_mac", "macs")])
+@pytest.mark.parametrize(
+    ("version", "kind"), [(7, e.VersionNotFound), (None, ValueError), (2**40, ValueError), ("7", TypeError)]
+)
+async def test_whatever_a_sender_makes_a_verification_raise_is_false(server, kms, method, key, version, kind):
+    async with server.async_client("operator") as client:
+        results = await asyncio.gather(
+            getattr(client, method)(key, b"pay", bytes(64), version=version),
+            asyncio.to_thread(getattr(kms, method), key, b"pay", bytes(64), version=version),
+            return_exceptions=True,
+        )
+    assert all(isinstance(result, kind) and str(result) for result in results)
+    assert not any(results)
+    assert not any(pickle.loads(pickle.dumps(results)))  # noqa: S301
