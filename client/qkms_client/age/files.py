@@ -10,9 +10,10 @@ from typing import BinaryIO
 from qkms.fs.blocking import wrap_source, wrap_target
 from qkms_client.age.armor import ArmorWriter
 from qkms_client.age.header import encode_header, read_header
+from qkms_client.age.padding import PADDING, pad_beyond
 from qkms_client.age.payload import Progress, copy_payload, decrypt_payload, encrypt_payload
 from qkms_client.age.recipients import MAX_RECIPIENTS, Recipient, find_recipients, is_ours
-from qkms_client.age.replacing import Original, open_replacement
+from qkms_client.age.replacing import Original, keep_folder_time, open_replacement
 from qkms_client.age.stanzas import Stanza
 from qkms_client.errors import FileRejected
 from qkms_client.types.files import FileRecipient, SealedFile
@@ -38,7 +39,7 @@ def inspect_file(source: File) -> SealedFile:
     with _open_source(source) as stream:
         header, _ = read_header(stream)
     recipients = tuple(FileRecipient(each.key, each.version) for each in find_recipients(header.stanzas))
-    others = tuple(stanza.args[0] for stanza in header.stanzas if not is_ours(stanza))
+    others = tuple(stanza.args[0] for stanza in header.stanzas if not is_ours(stanza) and stanza.args != PADDING)
     return SealedFile(recipients, others, header.armored)
 
 
@@ -86,12 +87,24 @@ class EncryptedFile:
             decrypt_payload(self._payload, plain.write, file_key, done)
 
     def rewrite(self, target: File, file_key: bytes, replaced: Mapping[int, Stanza], done: Progress) -> None:
-        """Writes the file with other stanzas at these indexes, and the same payload. Raises as `decrypt` does."""
+        """Writes the file with other stanzas at these indexes, and the same payload. Raises as `decrypt` does.
+
+        In place, the file keeps its time of modification, so that a job that keeps the latest backups keeps the
+        right ones. Its size changes instead, so that `rsync` and `aws s3 sync` copy it again.
+        """
         self._header.verify(file_key)
         stanzas = [replaced.get(index, stanza) for index, stanza in enumerate(self._header.stanzas)]
-        original = self._original
-        opening = _open_target(target) if original is None else open_replacement(original.path, original)
-        with opening as stream, _encode(stream, self._header.armored) as write:
+        if (original := self._original) is None:
+            with _open_target(target) as stream:
+                self._copy(stream, stanzas, file_key, done)
+            return
+        with keep_folder_time(original.path.parent), open_replacement(original.path, original) as stream:
+            self._copy(stream, pad_beyond(stanzas, self._header.stanzas), file_key, done)
+            if stream.tell() == original.status.st_size:  # armor has lost as many carriage returns as it has grown
+                stream.write(b"\n")
+
+    def _copy(self, stream: BinaryIO, stanzas: Sequence[Stanza], file_key: bytes, done: Progress) -> None:
+        with _encode(stream, self._header.armored) as write:
             write(encode_header(stanzas, file_key))
             copy_payload(self._payload, write, file_key, done)
 

@@ -142,8 +142,8 @@ class FileCalls(CryptoCalls):
         Args:
             key: The key that the file is encrypted under.
             source: The path or binary stream of the encrypted file.
-            target: Where to write the result. By default, the file is replaced atomically, with the same owner and
-                mode, unless it is already under the primary version.
+            target: Where to write the result. By default, the file is replaced atomically, with the same owner,
+                mode and time of modification, unless it is already under the primary version.
             to: The key that takes the place of `key`. The caller then needs `crypto.decrypt` on both keys, and
                 `crypto.encrypt` on this one.
             context: The pairs that were given for the encryption.

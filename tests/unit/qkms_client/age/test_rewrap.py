@@ -361,26 +361,47 @@ def test_a_link_that_may_hide_encrypted_files_fails_the_command(
         assert json.loads(qkms(f"rewrap-file {key} . 2024 --json").stdout)["links_not_followed"] == []
 
 
-@pytest.mark.parametrize("runs", [["."], ["d3 d1 d6 d2 d5 d4"], ["d5", "d1", "d6", "d3", "d2", "d4"]])
-def test_rewrapped_files_keep_their_order_and_get_new_times(kms, key, qkms, tmp_path, runs):
-    by_age = ["d4", "d2", "d6", "d1", "d3", "d5", "current", "another-key", "d7.sql.gz"]
-    for day, name in enumerate(by_age):
-        if name == "current":
+@pytest.mark.parametrize("by_sdk", [False, True])
+def test_rewrapped_files_keep_their_times(kms, key, qkms, tmp_path, by_sdk):
+    days = {tmp_path / f"day-{day}.age": (1_700_000_000 + day * 86_400) * 10**9 + 100 for day in range(1, 11)}
+    for path, time_ns in days.items():
+        if path.name == "day-8.age":
             kms.rotate_key(key)
-        (tmp_path / name).write_bytes(sealed(kms, b"dump", "backups" if name == "another-key" else key))
-        os.utime(name, (0, 1_700_000_000 + day * 86_400))
-    for name in ("d7.sql.gz", "notes.txt"):
-        (tmp_path / name).write_text("not encrypted")
-        os.utime(name, (0, 1_700_900_000))
-    for names in runs:
-        qkms(f"rewrap-file {key} {names}")
-        times = [(tmp_path / name).stat().st_mtime_ns for name in by_age]
-        assert times == sorted(set(times))
-    assert min(times) > 1_701_000_000 * 10**9, "a sync would miss the change"
-    assert versions(kms, "d4") == [2]
-    assert (tmp_path / "notes.txt").stat().st_mtime == 1_700_900_000
-    qkms(f"rewrap-file {key} .")
-    assert [(tmp_path / name).stat().st_mtime_ns for name in by_age] == times
+        path.write_bytes(sealed(kms, b"dump", key))
+        os.utime(path, ns=(0, time_ns))
+    for path in days:
+        kms.rewrap_file(key, path) if by_sdk else qkms(f"rewrap-file {key} {path.name}")
+    assert [versions(kms, path) for path in days] == [[2]] * 10
+    assert {path: path.stat().st_mtime_ns for path in days} == days
+
+
+@pytest.mark.parametrize("armor", [False, True])
+def test_each_rewrap_makes_the_file_a_little_longer(kms, key, tmp_path, armor):
+    path = tmp_path / "dump.age"
+    path.write_bytes(sealed(kms, b"dump", key, armor=armor))
+    short = kms.create_key(f"s{armor:d}").key_id
+    sizes = [path.stat().st_size]
+    for old_key, new_key in [(key, key), (key, short), *[(short, short)] * 20]:
+        kms.rotate_key(new_key)
+        kms.rewrap_file(old_key, path, to=new_key)
+        sizes.append(path.stat().st_size)
+    assert sizes == sorted(set(sizes))
+    assert sizes[-1] < sizes[0] + 200
+    assert kms.inspect_file(path).others == ()
+    assert opened(kms, path.read_bytes()) == b"dump"
+
+
+def test_armor_with_carriage_returns_never_keeps_its_size(kms, key, tmp_path):
+    files = {
+        tmp_path / str(lines): sealed(kms, bytes(48 * lines), key, armor=True).replace(b"\n", b"\r\n")
+        for lines in range(30)
+    }
+    kms.rotate_key(key)
+    for path, content in files.items():
+        path.write_bytes(content)
+        kms.rewrap_file(key, path)
+        assert path.stat().st_size != len(content)
+        assert opened(kms, path.read_bytes()) == opened(kms, content)
 
 
 def test_command_continues_after_a_bad_file_but_not_without_the_cluster(server, kms, key, old, qkms, tmp_path):
