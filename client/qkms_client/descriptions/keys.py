@@ -9,7 +9,7 @@ type Facts = dict[str, str | datetime]
 
 _DELETION = {
     KeyDeletion.OPEN: "open: not protected",
-    KeyDeletion.GUARDED: "guarded: removing it needs keys.update; old versions can be trimmed",
+    KeyDeletion.GUARDED: "guarded: removing it needs keys.update; old versions can be retired",
     KeyDeletion.LOCKED: "locked: no destruction can be scheduled until `qkms keys update` lifts the protection",
 }
 _ROTATION = {

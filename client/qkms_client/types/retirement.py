@@ -3,8 +3,8 @@
 from datetime import datetime, timedelta
 
 from qkms_client.types import KeyVersion
-from qkms_client.types.access import AuditRecord
 from qkms_client.types.frozen import frozen
+from qkms_client.types.usage import VersionUsage
 
 QUIET = timedelta(days=1)
 """Default for how long a disabled version must go unused before its destruction."""
@@ -12,18 +12,15 @@ QUIET = timedelta(days=1)
 
 @frozen
 class Retirement:
-    """Progress of a retirement: a version that is disabled (SUSPENDED) and under observation, or scheduled for
-    destruction.
+    """Progress of a retirement: a version that is disabled (SUSPENDED), or scheduled for destruction.
 
-    `disabled`: since when. `due`: when another call can schedule the destruction, if none has needed it.
-    `wanted`: calls refused since then because this key or a version of it was disabled, at the nodes in `asked`.
-    `unreached`: members that the profile lacks and that did not respond; they may have refused such calls too,
-    so the destruction is not scheduled without them.
+    Attributes:
+        disabled: Since when the version is disabled.
+        due: When another call can schedule the destruction, if no call has needed the version.
+        wanted: The callers that have asked for the version since it was disabled.
     """
 
     version: KeyVersion
     disabled: datetime | None = None
     due: datetime | None = None
-    wanted: tuple[AuditRecord, ...] = ()
-    asked: tuple[str, ...] = ()
-    unreached: tuple[str, ...] = ()
+    wanted: tuple[VersionUsage, ...] = ()

@@ -33,9 +33,8 @@ COMMANDS = {
 def connected(cluster):
     """Scripts the nodes. Returns the members that their peers reach."""
     reached = set(cluster.nodes)
-    disabled = audit_pb2.AuditRecord(number=1, method="disable_version")
-    disabled.time.FromDatetime(datetime.now(UTC) - timedelta(days=2))
-    old = key_pb2.KeyVersion(name="keys/a/versions/1", version=1, state=key_pb2.SUSPENDED)
+    disabled = datetime.now(UTC) - timedelta(days=2)
+    old = key_pb2.KeyVersion(name="keys/a/versions/1", version=1, state=key_pb2.SUSPENDED, disable_time=disabled)
 
     def describe(name):
         members = [
@@ -44,15 +43,12 @@ def connected(cluster):
         ]
         return pb.GetStatusResponse(header=header(node=name), status=pb.NodeStatus(node_id=name, members=members))
 
-    def query(request, _):
-        return audit_pb2.QueryAuditResponse(records=[disabled] * (request.chain == audit_pb2.MUTATIONS))
-
     for name, node in cluster.nodes.items():
         node.on("ClusterService/GetStatus", pb.GetStatusRequest, lambda *_, name=name: describe(name))
-    cluster.on_all("AuditService/QueryAudit", audit_pb2.QueryAuditRequest, query)
     for module, method, fields in (
         (pb, "ClusterService/Seal", {"seal": pb.SealStatus(sealed=True)}),
         (pb, "ClusterService/Unseal", {}),
+        (audit_pb2, "AuditService/ListUsage", {"coverage": {"since_time": disabled}}),
         (key_pb2, "KeyService/GetKey", {"key": key_pb2.Key(name="keys/a", primary_version=2)}),
         (key_pb2, "KeyService/ListVersions", {"versions": [old]}),
         (key_pb2, "KeyService/DestroyVersion", {"version": old}),
@@ -75,7 +71,7 @@ async def test_an_unreachable_member_fails_a_command_only_if_the_profile_has_it(
     await cluster.stop("node-3")
     words = ["--profile", str(path), *COMMANDS[method], "--json", "--timeout", str(patient(0.5))]
     done = await asyncio.to_thread(CliRunner().invoke, main, words)
-    if "retire" in words:  # its log may have calls for the version
+    if "retire" in words:  # it may have counted calls for the version
         assert (done.exit_code, "node-3" in done.stderr, cluster.total(method)) == (4, True, 0), done.output
         return
     if "seal" in words:

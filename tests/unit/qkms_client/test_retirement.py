@@ -2,15 +2,13 @@
 
 import re
 from collections.abc import AsyncIterator, Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from uuid import uuid4
 
 import pytest
 from click.testing import CliRunner, Result
-from google.protobuf.message import Message
 
-from qkms.v1 import audit_pb2, key_pb2
 from qkms_client import VersionState
 from qkms_client import errors as e
 from qkms_client.cli.commands.keys.retire import describe_retirement
@@ -20,7 +18,6 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.audit.refusals import ONE_BY_ONE
 from sdk_rigs.either_client import Sdk
 from sdk_rigs.profile_files import write_profile
-from sdk_rigs.scripted_nodes import header, name_members
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -106,7 +103,7 @@ def test_a_call_that_a_disabled_key_has_refused_saves_the_version(server: Memory
             kms.decrypt(key, row.ciphertext)
         needed = kms.retire_version(key, 1, quiet=NOW)
         assert needed.version.state is VersionState.SUSPENDED
-        assert "may still be needed, because its whole key was disabled" in describe_retirement(needed)
+        assert "is still needed" in describe_retirement(needed)
 
         kms.enable_version(key, 1)
         kms.retire_version(key, 1)
@@ -134,88 +131,21 @@ def test_the_status_names_a_scheduled_version_that_a_service_asks_for(server: Me
         assert "keys/monthly/versions/1 is scheduled for destruction, but" in repr(kms.status())
 
 
-GAPS = {
-    "none": "",
-    "earlier calls archived": "",
-    "earlier damage": "",
-    "archived": "archived, deleted or lost",
-    "damaged": "damaged log",
-    "unrecorded": "could not record 3 calls",
-    "end missing": "lost the end",
-    "failing": "failing audit log",
-    "slow clock": "behind that of this machine",
-    "unknown members": "no node has named the members",
-    "new log": "begun a new log",
-    "member removed": "members/node-4 was removed",
-}
-
-
-@pytest.mark.parametrize("gap", GAPS)
-async def test_no_version_is_destroyed_unless_the_logs_are_complete(cluster, sdk, gap):
-    """The version was disabled 40 days ago. Calls are ten days apart, and record 4 is the first since then."""
-
-    def ago(days):
-        return datetime.now(UTC) - timedelta(days=days)
-
-    calls = {n: audit_pb2.AuditRecord(number=n, time=ago(75 - 10 * n), line=b"{}") for n in range(1, 8)}
-    calls[7].time.FromDatetime(ago(1 if gap == "slow clock" else 0))
-    if gap != "unknown members":
-        name_members(cluster)
-    for number in {"earlier calls archived": [1, 2], "archived": [1, 2, 3], "end missing": [7]}.get(gap, []):
-        del calls[number]
-    if "damage" in gap:
-        calls[5 if gap == "damaged" else 2].damage = "does not follow"
-    if gap == "unrecorded":
-        calls[5].method = "audit/resumed"
-        calls[5].line = b'{"lost":3}'
-    changes = [audit_pb2.AuditRecord(number=7, time=ago(40), method="disable_version")]
-    if gap == "member removed":
-        changes += [
-            audit_pb2.AuditRecord(number=8, time=ago(9), method="remove_member", resource="members/node-4")
-        ]
-
-    def audit(request, _):
-        wanted = request.filter
-        found = [
-            each
-            for each in (changes if request.chain == audit_pb2.MUTATIONS else calls.values())
-            if each.number > int(request.page_token or 0)
-            if each.damage
-            or (
-                wanted.method in ("", each.method)
-                and not wanted.code
-                and each.time.seconds >= wanted.start_time.seconds
-            )
-        ]
-        return audit_pb2.QueryAuditResponse(header=header(), records=found[: request.page_size])
-
-    ages = [80, 20] if gap == "new log" else [80]
-    keys = [audit_pb2.AuditKey(node_id="node-1", register_time=ago(days)) for days in ages]
-    heads = audit_pb2.GetAuditHeadResponse(
-        calls=audit_pb2.Anchor(length=7), missing={}, failure="full" * (gap == "failing")
-    )
-    cluster.on_all("AuditService/GetAuditHead", audit_pb2.GetAuditHeadRequest, lambda *_: heads)
-    anchors = audit_pb2.ListAnchorsResponse(keys=keys)
-    cluster.on_all("AuditService/ListAnchors", audit_pb2.ListAnchorsRequest, lambda *_: anchors)
-    key = key_pb2.Key(name="keys/a", primary_version=2)
-    old = key_pb2.KeyVersion(name="keys/a/versions/1", version=1, state=key_pb2.SUSPENDED)
-    answers: dict[str, tuple[type[Message], Message]] = {
-        "GetKey": (
-            key_pb2.GetKeyRequest,
-            key_pb2.GetKeyResponse(key=key),
-        ),
-        "ListVersions": (key_pb2.ListVersionsRequest, key_pb2.ListVersionsResponse(versions=[old])),
-        "DestroyVersion": (key_pb2.DestroyVersionRequest, key_pb2.DestroyVersionResponse(version=old)),
-    }
-    for method, (request, response) in answers.items():
-        cluster.on_all(f"KeyService/{method}", request, lambda *_, response=response: response)
-    cluster.on_all("AuditService/QueryAudit", audit_pb2.QueryAuditRequest, audit)
-    if destroyed := not GAPS[gap]:
-        await sdk("retire_version", "a", 1, quiet=timedelta(days=35))
-    else:
-        with pytest.raises(e.AuditUnavailable, match=GAPS[gap]):
-            await sdk("retire_version", "a", 1, quiet=timedelta(days=35))
-    assert bool(cluster.total("KeyService/DestroyVersion")) is destroyed
+def test_fetching_a_public_key_does_not_keep_a_signing_version(server: MemoryServer) -> None:
+    with server.client("jwks") as kms:
+        key = kms.create_key("issuer", algorithm="RSA_2048").key_id
+        kms.rotate_key(key)
+        kms.get_jwks(key)
+        assert kms.key_usage(key).uses == ()
+        kms.retire_version(key, 1)
+        with pytest.raises(e.VersionDisabled):
+            kms.get_public_key(key, version=1)
+        scheduled = kms.retire_version(key, 1, quiet=NOW).version
+        with pytest.raises(e.VersionDestroyed):
+            kms.get_public_key(key, version=1)
+        assert scheduled.name not in repr(kms.status())
+        kms.get_public_key(kms.create_key("inbox", algorithm="ML_KEM_768"))
+        assert kms.key_usage("inbox").uses, "its caller is about to encrypt"
 
 
 def test_the_retire_command_explains_the_next_step(server: MemoryServer, tmp_path: Path) -> None:
@@ -282,13 +212,16 @@ def test_logrotate_hides_no_call_for_a_version(server, how):
             path.rename(f"{path}.1")
         if how != "rename":
             path.write_bytes(b"")
-        if how == "copytruncate":
-            with pytest.raises(e.AuditUnavailable, match="cannot prove") as caught:
-                kms.retire_version(key, 1, quiet=NOW)
-            assert caught.value.advice.startswith("enable it")
-        else:
-            assert kms.retire_version(key, 1, quiet=NOW).wanted
+        assert kms.retire_version(key, 1, quiet=NOW).wanted
         assert any("the open audit file" in each for each in kms.status().warnings)
         kms.enable_version(key, 1)
         kms.retire_version(key, 1)
         assert kms.retire_version(key, 1, quiet=NOW).version.state is VersionState.DESTROY_SCHEDULED
+
+
+@pytest.mark.xfail(strict=True, reason="the node does not refuse to disable a searched version yet")
+def test_a_version_that_searches_use_is_not_retired(server):
+    with server.client("payments") as kms:
+        kms.rotate_key(kms.create_key("index", algorithm="HMAC_SHA256", allow_older_versions=True))
+        with pytest.raises(e.IllegalTransition, match="still serves searches"):
+            kms.retire_version("index", 1)

@@ -90,7 +90,7 @@ class KeyHandlers(Handlers):
         algorithm = self._keys.find_algorithm(key_id)
         return pb.ListVersionsResponse(
             header=self._headers.make(wanted),
-            versions=[messages.version(key_id, algorithm, record, ids) for record, ids in records],
+            versions=[messages.version(key_id, algorithm, *each) for each in records],
             next_page_token=paging.token(request, str(records[-1][0].version)) if len(records) == size else "",
         )
 

@@ -14,6 +14,7 @@ from qkms_node.ledger.keys.conditions import require_enabled, require_primary
 from qkms_node.ledger.keys.grace import is_in_use
 from qkms_node.ledger.keys.lead_time import is_published
 from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
+from qkms_node.ledger.keys.protection import Deletion, derive_deletion
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS
 from qkms_node.ledger.kmip.labels import DEACTIVATED, is_object
@@ -106,7 +107,8 @@ def iterate_searched(state: State, key: KeyRecord) -> Iterator[int]:
 
 def require_unsearched(state: State, key_id: str, number: int) -> None:
     """Refuses with ILLEGAL_TRANSITION to schedule the destruction of a version that searches by MAC still use."""
-    if not is_in_use(state, key_id) or state.keys[key_id].deletion_protection:  # that has a refusal of its own
+    # A lock has a refusal of its own.
+    if not is_in_use(state, key_id) or derive_deletion(state.keys[key_id]) is Deletion.LOCKED:
         return
     key = state.keys[key_id]
     if not (key.allow_older_versions and key.algorithm in MACS and number in iterate_searched(state, key)):

@@ -5,6 +5,7 @@ anchors it. If the chain no longer reaches its last anchor, the node reports tha
 """
 
 import asyncio
+import time
 import uuid
 from operator import attrgetter
 
@@ -66,6 +67,7 @@ class Anchorer:
         self._loading_key = asyncio.Lock()
         self._problem = ""
         self._compared = False
+        self._begun_ms = 0
         self._is_reached: dict[Head, bool] = {}
 
     @property
@@ -126,20 +128,27 @@ class Anchorer:
             command = RegisterAuditKey(self.node_id, public.key_id, public.ed25519, public.mldsa65)
             await self._proposer.execute(command)
 
-    async def find_doubt(self) -> str:
-        """Returns why the chain may lack calls that this node has served, as after its disk was rolled back."""
+    async def vouch(self) -> tuple[int, str]:
+        """Returns since when the chain has all calls that this node has served, and why it may not even then.
+
+        The time is 0 unless the node has had another chain, as before its disk was rolled back.
+        """
         try:
             await self._compare_with_last_anchor()
         except (QkmsError, OSError) as error:
-            return f"it cannot confirm that its audit log is whole ({error})"
-        return ""
+            return 0, f"it cannot confirm that its audit log is whole ({error})"
+        return self._begun_ms, ""
 
     async def _compare_with_last_anchor(self) -> None:
         """Checks once after a start that the chain was not truncated before its last anchor."""
         if self._compared:
             return
         await self._freshness.ensure(LINEARIZABLE)
-        anchors, _ = await asyncio.to_thread(self.find_anchors)
+        anchors, others = await asyncio.to_thread(self.find_anchors)
+        if others:
+            with self._store.view() as state:
+                keys = filter(None, (state.audit_keys.get(each.key_id) for each in anchors))
+                self._begun_ms = min((each.register_ms for each in keys), default=int(time.time() * 1000))
         last = max(anchors, key=attrgetter("length"), default=None)
         if last is not None and not await asyncio.to_thread(self._reaches, Head(last.length, last.head)):
             raise QkmsError(

@@ -33,7 +33,7 @@ class Usage:
     """The use cases of the usage table. Methods raise QkmsError.
 
     Args:
-        find_doubt: Returns why the log of calls may be incomplete, or an empty text.
+        vouch: Returns since when the log of calls can be complete, and why it may not be (`Anchorer.vouch`).
     """
 
     def __init__(
@@ -42,9 +42,9 @@ class Usage:
         store: LedgerStore,
         counter: UsageCounter,
         work: WorkQueue,
-        find_doubt: Callable[[], Awaitable[str]],
+        vouch: Callable[[], Awaitable[tuple[int, str]]],
     ) -> None:
-        self._find_doubt = find_doubt
+        self._vouch = vouch
         self._guard = guard
         self._store = store
         self._counter = counter
@@ -129,7 +129,8 @@ class Usage:
             return [(name, each.revision) for name, each in state.former_members.items() if not each.witness]
 
     async def _add_doubt(self, coverage: Coverage) -> Coverage:
-        return replace(coverage, problem=coverage.problem or await self._find_doubt())
+        since_ms, problem = await self._vouch()
+        return replace(coverage, since_ms=max(coverage.since_ms, since_ms), problem=coverage.problem or problem)
 
     async def _read[T](self, principal: str, query: Callable[[UsageTable], T]) -> tuple[T, Coverage]:
         try:

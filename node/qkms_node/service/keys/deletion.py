@@ -21,14 +21,18 @@ def authorize_removal(guard: Guard, principal: str, key_id: str, *, guarded: boo
     """
     guard.require(principal, "keys.delete", key_id)
     guard.require(principal, "keys.destroy", key_id)
-    if not guarded:
-        return
+    if guarded:
+        authorize_past_guard(guard, principal, key_id, "removing it")
+
+
+def authorize_past_guard(guard: Guard, principal: str, key_id: str, deed: str) -> None:
+    """Requires `keys.update` on a guarded key, and says why. Raises QkmsError."""
     try:
         guard.require(principal, "keys.update", key_id)
     except QkmsError as error:
         if error.code != "PERMISSION_DENIED":
             raise
-        message = f"keys/{key_id} has deletion_allowed=false, so removing it needs keys.update: {error.message}"
+        message = f"keys/{key_id} has deletion_allowed=false, so {deed} needs keys.update: {error.message}"
         raise QkmsError(error.code, message, principal=principal, action="keys.update") from None
 
 

@@ -89,13 +89,13 @@ async def test_lost_calls_are_seen_at_a_node_that_is_sealed(tmp_path, monkeypatc
     async with local_node(tmp_path, audit=SMALL_FILES, ledger=ledger) as node, AsyncClient(node.profile()) as kms:
         for _ in range(40 * (fault == "archived")):
             await kms.random_bytes(1)
-        if fault == "archived":
+        if fault == "archived":  # before the node has counted those calls
             archive_audit.run(node.config, tmp_path / "archive", 0)
         gaps = (await kms.search_audit(AuditChain.CALLS, method="Decrypt")).gaps
         assert [gap in each for each in gaps] == [True] * bool(gap)
         assert (await run(node, "audit", "verify")).exit_code == verify_code
         if gap:
-            with pytest.raises(errors.AuditUnavailable, match=gap):
+            with pytest.raises(errors.AuditUnavailable, match=r"complete only since|cannot confirm"):
                 await kms.retire_version("a", 1, quiet=NOW)
         else:
             assert (await kms.retire_version("a", 1, quiet=NOW)).version.state is VersionState.DESTROY_SCHEDULED
@@ -129,12 +129,13 @@ async def test_a_new_audit_key_alone_is_no_new_log(tmp_path, fault, is_new):
     (folder / "key.sealed").unlink()
     async with local_node(tmp_path, audit=SMALL_FILES, ledger=ledger) as node, AsyncClient(node.profile()) as kms:
         await fill_files(node)
+        await kms.key_usage("a")  # What is counted may be archived.
         if fault == "archived":
             archive_audit.run(node.config, tmp_path / "archive", 0)
         gaps = (await kms.search_audit(AuditChain.CALLS, method="Decrypt")).gaps
         assert ["began a new log" in gap for gap in gaps] == [True] * is_new + [False] * (fault == "archived")
-        if is_new or fault == "archived":
-            with pytest.raises(errors.AuditUnavailable, match="begun a new log" if is_new else "archived"):
+        if is_new:
+            with pytest.raises(errors.AuditUnavailable, match=r"complete only since|cannot confirm"):
                 await kms.retire_version("a", 1, quiet=NOW)
         else:
             assert (await kms.retire_version("a", 1, quiet=NOW)).version.state is VersionState.DESTROY_SCHEDULED

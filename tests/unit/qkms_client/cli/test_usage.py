@@ -112,7 +112,7 @@ def test_a_page_ends_after_a_bounded_scan_and_its_token_names_no_foreign_key(mon
     tokens = []
     make_token = handlers.paging.token
     monkeypatch.setattr(handlers.paging, "token", lambda *given: tokens.append(make_token(*given)) or tokens[-1])
-    rules = [Rule(actions=["keys.create", "crypto.*"]), Rule(actions=["keys.usage"], keys=["pay.*"])]
+    rules = [Rule(actions=["keys.create", "crypto.*"], keys=["*"]), Rule(actions=["keys.usage"], keys=["pay.*"])]
     with MemoryServer(rules) as server, server.client("payments") as kms:
         for key in (*(f"other.{number}" for number in range(6)), "pay.cards"):
             kms.encrypt(kms.create_key(key), b"data")

@@ -134,7 +134,7 @@ def test_a_compressed_file_gets_the_writers_summary_only_if_it_has_what_was_writ
 
 
 def test_once_a_query_has_met_silent_damage_every_query_reports_it(tmp_path, monkeypatch):
-    """`keys retire` searches for refused calls, and then proves with another query that the log is intact."""
+    """A search for refused calls is followed by another query, which proves that the log is intact."""
     monkeypatch.setattr(summaries, "stamp_of", lambda _: (0, 0, 0))
     log = write_log(tmp_path, range(1, 101))
     summarize(log)

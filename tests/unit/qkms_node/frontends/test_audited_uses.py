@@ -40,7 +40,8 @@ async def test_every_use_names_its_version_and_credential_and_is_counted(node):
         assert await row.send(node, subject) == "OK", row
         new = node.records()[before:]
         record = [each for each in new if each["method"] == row.method][-1]
-        assert f"keys/{subject.keys[row.kind]}/versions/1" in record["versions"], row
+        needs_version = (row.action, row.kind) != ("crypto.public_key", "signing")
+        assert (f"keys/{subject.keys[row.kind]}/versions/1" in record["versions"]) is needs_version, row
         assert record["credential"].startswith(("certificates/", "tokens/", "accessKeys/")), row
     for record in node.records():
         for name in record["versions"]:
