@@ -1,13 +1,13 @@
 """Whether this node may sign certificates, and how it gets an intermediate CA for that.
 
 The node creates the key and a request. The operator has the root sign that, and the node installs the certificate.
-Neither step needs a quorum or a restart.
+Neither step needs a quorum or a restart, but the node signs for others only once the ledger lists the new CA.
 
 An intermediate stops signing one `ca.leaf_lifetime_s` before it expires: a certificate that ended with it would be
 short, and renewals keep the lifetime.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import UTC, datetime, timedelta
 
 import structlog
@@ -22,6 +22,8 @@ from qkms.sentences import Text
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.ledger.members.cluster_version import RELEASE_0_13, cluster_version
+from qkms_node.ledger.state import State
 from qkms_node.pki.csr import node_uri
 from qkms_node.pki.node_ca import NodeCa
 
@@ -29,12 +31,15 @@ log = structlog.get_logger(__name__)
 
 ACTION = "certificates.intermediate"
 MAX_CHAIN_BYTES = 65_536
+LISTING_S = 1.5
+"""How long a caller waits for the ledger to list a new CA. It is less than a client allows for one attempt."""
 
 
 class Signing:
     """This node's CA, and the checks of whether it may sign. The constructor raises AuthorityUnusable.
 
     `is_revoked` takes the certificates of CAs (DER), and returns whether the ledger revokes one of them.
+    `wait_for` is that of the ledger's store.
     """
 
     def __init__(
@@ -42,6 +47,7 @@ class Signing:
         config: Config,
         guard: Guard,
         is_revoked: Callable[[Sequence[bytes]], bool],
+        wait_for: Callable[[Callable[[State], object], float], Awaitable[bool]],
         now: Callable[[], datetime] = lambda: datetime.now(UTC),
     ) -> None:
         self._node_id = config.node.id
@@ -49,6 +55,7 @@ class Signing:
         self._ca = NodeCa(config.tls, config.ca)
         self._guard = guard
         self._is_revoked = is_revoked
+        self._wait_for = wait_for
         self._now = now
         self._remedy = (
             f"give the node a new intermediate CA with `qkms cert intermediate {config.node.id} --ca FOLDER`"
@@ -73,11 +80,16 @@ class Signing:
             return ""
         return read_identifiers(authority.certificate.public_bytes(Encoding.DER)).key_hash
 
-    def require_authority(self, *, accepts_chain: bool) -> Authority:
-        """Returns the CA. Raises CA_NOT_HERE, so that the caller asks another node.
+    async def require_authority(self, *, accepts_chain: bool) -> Authority:
+        """Returns the CA with which to sign for others. Raises CA_NOT_HERE, so that the caller asks another node.
 
+        The ledger must list that CA as this node's, so that a revocation of the node's CAs covers all it signs.
         Without `accepts_chain`, the owner will present its certificate alone, so `tls.ca` must list the issuer.
         """
+        if self.find_authority() is not None and not await self._wait_for(self._is_listed, LISTING_S):
+            raise QkmsError(
+                "CA_NOT_HERE", f"{self._node_id} cannot sign until the cluster has recorded its new CA"
+            )
         authority = self._ca.get_current()
         if authority is None:
             raise QkmsError("CA_NOT_HERE", f"{self._node_id} has no CA and cannot sign")
@@ -131,6 +143,11 @@ class Signing:
         except OSError as error:
             raise self._explain_files(error) from None
         log.info("ca.installed", subject=common_name_of(authority.certificate), principal=principal)
+
+    def _is_listed(self, state: State) -> bool:
+        ca_key = self.find_intermediate()
+        settings = state.member_settings.get(self._node_id)
+        return not ca_key or cluster_version(state) < RELEASE_0_13 or bool(settings and ca_key in settings.cas)
 
     def _admit(self, principal: str, node_id: str) -> None:
         self._guard.require(principal, ACTION)

@@ -1,19 +1,35 @@
 """The intermediates of new clusters: their files, their expiry, and the move from a root's key."""
 
+import asyncio
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
 
+from ledgers.node_cas import form_cluster, give_ca
 from qkms.pki import authority as authority_module
-from qkms.pki.authority import Authority, AuthorityUnusable, Subject, create_successor, read_certificates, read_key
+from qkms.pki.algorithms import P256, generate_key
+from qkms.pki.authority import (
+    Authority,
+    AuthorityUnusable,
+    Subject,
+    create_successor,
+    is_node_intermediate,
+    read_certificates,
+    read_key,
+)
 from qkms.pki.chains import to_pem
+from qkms.pki.intermediates import read_intermediate
+from qkms.pki.leaf import build_name
 from qkms.pki.renewal import needs_new_ca
 from qkms_node.access.guard import Guard
 from qkms_node.cli.check import warnings
 from qkms_node.config.node import load
 from qkms_node.errors import QkmsError
+from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.pki.node_ca import NodeCa
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
@@ -113,7 +129,7 @@ def test_a_leaf_cannot_vouch_for_a_certificate_to_be_renewed():
 )
 def test_a_node_warns_before_it_stops_signing(days, revoked, signs, warning):
     now = datetime.now(UTC) + timedelta(days=days)
-    signing = Signing(load(Path("example/node-1/node.toml")), Guard(()), lambda _: revoked, lambda: now)
+    signing = Signing(load(Path("example/node-1/node.toml")), Guard(()), lambda _: revoked, None, lambda: now)
     assert (signing.find_authority() is not None) == signs
     if warning:
         [found] = signing.list_warnings()
@@ -124,10 +140,43 @@ def test_a_node_warns_before_it_stops_signing(days, revoked, signs, warning):
 
 
 def test_a_node_stops_signing_when_its_root_is_no_longer_trusted():
-    signing = Signing(load(Path("example/node-1/node.toml")), Guard(()), lambda _: False)
+    signing = Signing(load(Path("example/node-1/node.toml")), Guard(()), lambda _: False, None)
     Path("example/node-1/ca.pem").write_bytes(Authority.generate("other").certificate_pem)
     with pytest.raises(QkmsError, match="under no root"):
-        signing.require_authority(accepts_chain=True)
+        asyncio.run(signing.require_authority(accepts_chain=True))
+
+
+async def test_a_node_signs_for_others_only_once_the_ledger_lists_its_ca():
+    world = form_cluster(SUPPORTED)
+
+    async def wait_for(condition, _):
+        return condition(world.state)
+
+    signing = Signing(load(Path("example/node-1/node.toml")), Guard(()), lambda _: False, wait_for)
+    give_ca(world, "node-1", "1" * 64)
+    with pytest.raises(QkmsError, match="until the cluster has recorded its new CA"):
+        await signing.require_authority(accepts_chain=True)
+    give_ca(world, "node-1", signing.find_intermediate())
+    assert await signing.require_authority(accepts_chain=True) is signing.find_authority()
+
+
+def test_a_companys_ca_is_no_nodes_although_its_name_fits():
+    root = Authority.generate("Acme CA")
+    own = root.sign_intermediate(generate_key(P256).public_key(), "issuing")
+    assert read_intermediate(own.public_bytes(Encoding.DER)).is_for("issuing")
+
+    def imitate(subject, *extensions):
+        dates = own.not_valid_before_utc, own.not_valid_after_utc
+        builder = x509.CertificateBuilder(own.issuer, subject, own.public_key(), 1, *dates, list(own.extensions))
+        for extension in extensions:
+            builder = builder.add_extension(extension, critical=False)
+        return builder.sign(generate_key(P256), SHA256())
+
+    organisation = x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, "Acme")
+    assert is_node_intermediate(imitate(own.subject))
+    assert not is_node_intermediate(imitate(x509.Name([organisation, *own.subject])))
+    assert not is_node_intermediate(imitate(own.subject, x509.ExtendedKeyUsage([x509.OID_CLIENT_AUTH])))
+    assert not is_node_intermediate(imitate(build_name("Acme CA Issuing 202401")))
 
 
 def test_metrics_tell_the_expiry_of_the_root_and_of_the_nodes_own_intermediate():

@@ -1,5 +1,6 @@
 """Raft drops and refuses a member whose certificate is revoked, or cannot be checked."""
 
+import socket
 from contextlib import nullcontext
 from dataclasses import replace
 
@@ -7,11 +8,12 @@ import pytest
 
 from consensus_rigs.meshes import closing, run, start
 from ledgers.ledger_world import LedgerWorld, request
+from one_node.signing_node import identify
 from qkms_node.access import revocations
-from qkms_node.access.revocations import explain_peer_refusal
-from qkms_node.consensus.net import frames, mesh
+from qkms_node.access.revocations import explain_peer_refusal, is_members_own
+from qkms_node.consensus.net import dialing, frames, mesh
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.certificates.records import Selector
+from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.members.cluster_version import RECOVERY
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 
@@ -56,6 +58,39 @@ def test_removed_member_keeps_its_route_until_its_id_is_used_again(authority, th
         world.do(c.AddMember(request(), "node-2", "a:1", "a:2", "node-2"))
         run([one, two], lambda: count_refusals(reports))
         assert not one.up
+
+
+@pytest.mark.parametrize("reported", ["none", "this", "another"])
+def test_only_a_members_own_certificate_is_dialed_back(authority, three_members, monkeypatch, reported):
+    look_up = socket.getaddrinfo
+
+    def resolve(name, *arguments, **options):
+        return look_up("127.0.0.2" if name == "moved" else name, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    caller = authority.node("node-2")
+    world = LedgerWorld()
+    fingerprint = identify(caller.certificate).fingerprint if reported == "this" else "0" * 64
+    own = c.ReportedCertificate(
+        CertificateId(fingerprint, "01", "node-2", 1, (fingerprint,)), 2**47, Source.FIRST_USE, is_own=True
+    )
+    world.do(c.RecordCertificates("node-2", () if reported == "none" else (own,)))
+    asked = []
+
+    def is_known(peer, chain):
+        asked.append(peer)
+        return is_members_own(lambda: nullcontext(world.state), chain, peer)
+
+    named = {**three_members, "node-2": f"moved:{three_members['node-2'].rpartition(':')[2]}"}
+    one, _ = start(named, "node-1", replace(authority.node("node-1"), is_known=is_known))
+    two, _ = start(three_members, "node-2", caller)
+    with closing(one, two):
+        run([one, two], lambda: asked)
+        dials = []
+        begin = dialing.Round.begin
+        monkeypatch.setattr(dialing.Round, "begin", lambda *arguments: dials.append(begin(*arguments)))
+        run([one, two], lambda: one.up or len(dials) > 8)
+        assert bool(one.up) == (reported != "another")
 
 
 @pytest.mark.parametrize(

@@ -1,15 +1,13 @@
 """Revocations by removal and by issuer, their audit records, and the limits of the inventory."""
 
-import hashlib
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import UNSET
 
 from ledgers.ledger_world import request, seeded
+from ledgers.node_cas import NODE_2, OTHER, ROOT, STOLEN, certificate, form_cluster, give_ca, report, revoke
 from qkms.audit import fields_of
-from qkms.serials import build_serial, format_serial
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates import inventory
 from qkms_node.ledger.certificates.matching import find_revocation, find_revoked_issuer, format_name, parse_name
@@ -22,40 +20,14 @@ from qkms_node.ledger.members.cluster_version import (
     RELEASE_0_10,
     RELEASE_0_12,
     RELEASE_0_13,
+    RELEASE_0_14,
     SERVICES,
     required_version,
 )
-from qkms_node.ledger.members.records import MemberRecord, MemberRole, SettingsRecord
+from qkms_node.ledger.members.records import SettingsRecord
+from qkms_node.ledger.members.succession import MAX_EARLIER_CAS
 from qkms_node.ledger.store.snapshot import restore, snapshot
 from qkms_node.service.certificates.node_cas import list_valid_cas
-
-ROOT = "0" * 64
-STOLEN = "1" * 64
-OTHER = "2" * 64
-NODE_2 = "spiffe://example/node/node-2"
-
-
-def certificate(name, principal="alice", issuer=STOLEN, family="", first_issue_ms=1):
-    lineage = hashlib.sha256((family or name).encode()).digest()
-    digest = hashlib.sha256(name.encode())
-    serial = format_serial(build_serial(lineage[:6], first_issue_ms, digest.digest()[:5]))
-    return CertificateId(digest.hexdigest(), serial, principal, first_issue_ms, (issuer, ROOT))
-
-
-def report(world, one, source=Source.FIRST_USE, lifetime_ms=10**6, **fields):
-    reported = c.ReportedCertificate(one, world.time_ms + lifetime_ms, source, **fields)
-    return world.do(c.RecordCertificates("node-1", (reported,)))
-
-
-def revoke(world, **selector):
-    return world.do(c.RevokeCertificates(request(), Selector(**selector)))
-
-
-def form_cluster(version=RECOVERY):
-    world = seeded()
-    world.do(c.BootstrapMembers(tuple(MemberRecord(n, n, n, n, MemberRole.VOTER) for n in ("node-1", "node-2"))))
-    world.do(c.RaiseVersion(version))
-    return world
 
 
 def list_audited(world):
@@ -75,10 +47,6 @@ def test_removal_revokes_the_member_from_version_8(version):
     assert list_audited(world) == [record.selector for record in world.state.revocations.values()]
 
 
-def give_ca(world, node_id, ca_key):
-    world.do(c.ReportSettings(node_id, SettingsRecord("", ("signing",), "keyfile", ca_key=ca_key)))
-
-
 def test_a_removal_revokes_the_members_ca_but_not_its_known_certificates():
     world = form_cluster(RELEASE_0_13)
     give_ca(world, "node-2", STOLEN)
@@ -89,6 +57,60 @@ def test_a_removal_revokes_the_members_ca_but_not_its_known_certificates():
     assert find_revocation(world.state, forged).reason == "its node node-2 was removed"
     assert STOLEN in [selector.issuer for selector in list_audited(world)], "a restore must repeat it"
     assert list_valid_cas(world.state, ()) == []
+
+
+@pytest.mark.parametrize("version", [RELEASE_0_13, RELEASE_0_14])
+def test_a_removal_revokes_the_earlier_cas_too_from_version_22(version):
+    world = form_cluster(version)
+    for ca_key in (STOLEN, OTHER, UNSET):
+        give_ca(world, "node-2", ca_key)
+    world.state = restore(snapshot(world.state))
+    world.do(c.RemoveMember(request(), "node-2"))
+    revoked = [each.issuer for each in list_audited(world) if each.issuer]
+    assert revoked == ([STOLEN, OTHER] if version == RELEASE_0_14 else [])
+
+
+def test_a_member_can_neither_forget_a_ca_nor_list_too_many():
+    world = form_cluster(RELEASE_0_14)
+    give_ca(world, "node-2", STOLEN)
+    settings = SettingsRecord("", (), "keyfile", ca_key=OTHER, earlier_cas=(ROOT,))
+    assert world.do(c.ReportSettings("node-2", settings)).changed
+    assert not world.do(c.ReportSettings("node-2", settings)).changed
+    assert world.state.member_settings["node-2"].cas == (STOLEN, OTHER)
+    for number in range(2 * MAX_EARLIER_CAS):
+        give_ca(world, "node-2", f"{number:064x}")
+    assert len(world.state.member_settings["node-2"].earlier_cas) == MAX_EARLIER_CAS
+
+
+@pytest.mark.parametrize("form", ["serial", "principal", "issuer", "known"])
+def test_the_tokens_that_a_revoked_certificate_has_issued_to_administrators_end(form):
+    world = form_cluster(RELEASE_0_14)
+    earlier = certificate("earlier", "operator/carol")
+    stolen = certificate("stolen", "operator/alice")
+    honest = certificate("honest", "operator/carol", OTHER)
+    world.do(
+        c.CreateToken(request(principal=earlier.principal), "earlier", "operator/bob", 10**6, certificate=earlier)
+    )
+    theft_ms = world.time_ms + 1
+    for name, holder, by in (
+        ("bob", "operator/bob", stolen),
+        ("vault", "vault", stolen),
+        ("own", "operator/bob", honest),
+    ):
+        world.do(c.CreateToken(request(principal=by.principal), name, holder, 10**6, certificate=by), 5)
+    selector = {
+        "serial": Selector(serial=stolen.serial),
+        "principal": Selector(principal=stolen.principal, issued_before_ms=world.time_ms),
+        "issuer": Selector(issuer=STOLEN),
+        "known": Selector(issuer=STOLEN, keep_known_before_ms=theft_ms),
+    }[form]
+    world.do(c.RevokeCertificates(request(), selector))
+    assert "bob" in world.state.tokens, "an earlier release names no administrators"
+    assert world.do(c.RevokeCertificates(request(), selector, administrators=("operator/*",))).changed
+    assert set(world.state.tokens) == {"vault", "own"} | (set() if form == "issuer" else {"earlier"})
+    assert "tokens/bob" in {
+        each["resource"] for each in map(fields_of, world.state.audit) if each["method"] == "revoke_token"
+    }
 
 
 @pytest.mark.parametrize("case", ["shared", "root", "full inventory"])
