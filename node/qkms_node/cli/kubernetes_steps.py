@@ -31,8 +31,8 @@ def install_chart(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> Iter
         yield "Under perNode in that file, make each nodeSelector match the machines of the node's site.", []
     if for_restore:
         yield (
-            "Stop the old nodes, and delete their data volumes and Secrets (docs/operate/kubernetes.md).\n"
-            "   A rehearsal needs a folder and a namespace of its own.",
+            "Unless this is a drill, stop the old nodes, and delete their data volumes and Secrets\n"
+            "   (docs/operate/kubernetes.md).",
             [],
         )
     listeners = (

@@ -27,7 +27,7 @@ COMMANDS = {
         "recover_admin", "command", "Replace a lost or stolen administrator certificate."
     ),
     "trust-witness": LazyCommand("trust_witness", "command", "Let a witness lead once, after a double failure."),
-    "rehearse": LazyCommand("rehearse", "command", "Try a failover in a temporary copy of this node."),
+    "rehearse": LazyCommand("rehearse", "command", "Try a restore or a failover in a temporary node."),
     "continue-alone": LazyCommand("journal", "continue_alone_command", "Make this node the only member."),
     "keep-history": LazyCommand("keep_history", "command", "Go on with a cluster that was given up by mistake."),
 }
@@ -82,6 +82,7 @@ def main(config_file: Path | None) -> None:
       qkms-node accept-loss --config node-1.toml
       qkms-node trust-witness --config node-1.toml
       qkms-node rehearse --config node-1.toml
+      qkms-node rehearse /mnt/backups --ca ca.pem
       qkms-node continue-alone --config node-1.toml
       qkms-node keep-history --config node-1.toml
       qkms-node join --token - --server HOST:PORT --ca-fingerprint F --dir node-4

@@ -31,19 +31,31 @@ def open_existing_ca(folder: Path, passphrase: Path | None) -> ExistingCa:
     authority = Authority.open(folder, passphrase)
     if is_classical_ca(authority):
         raise AuthorityUnusable(f"{folder} is the CA of classical programs; give that of the cluster")
-    named = _CA_NAME.fullmatch(common_name_of(authority.certificate))
     if has_expired(authority.certificate):
         raise AuthorityUnusable(f"the CA in {folder} has expired; leave the option out to create a new one")
     authority.require_valid()
-    return ExistingCa(folder, authority, named and named[1], _find_trust_domain(folder, authority))
+    root = authority.certificate
+    return ExistingCa(
+        folder, authority, read_cluster(root), read_trust_domain(root) or _guess_domain(folder, authority)
+    )
 
 
-def _find_trust_domain(folder: Path, authority: Authority) -> str | None:
-    """Older CAs do not name it, but the first operator's certificate does, if it is still beside the CA."""
+def read_cluster(root: x509.Certificate) -> str | None:
+    """Returns the name of the cluster for which a root was made, if it tells."""
+    named = _CA_NAME.fullmatch(common_name_of(root))
+    return named and named[1]
+
+
+def read_trust_domain(root: x509.Certificate) -> str | None:
+    """Returns the trust domain that a root names, if any."""
     try:
-        return urlsplit(list_uris(authority.certificate)[0]).netloc
+        return urlsplit(list_uris(root)[0]).netloc
     except (IndexError, *UNREADABLE):
-        pass
+        return None
+
+
+def _guess_domain(folder: Path, authority: Authority) -> str | None:
+    """For an older CA, reads the trust domain from the first operator's certificate, if that is beside it."""
     try:
         operator = x509.load_pem_x509_certificate(read_pem(folder.absolute().parent / "operator/operator.pem"))
         is_ours = any(is_issued_by(operator, ca) for ca in authority.trusted)

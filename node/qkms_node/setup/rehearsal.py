@@ -48,7 +48,7 @@ def configure_rehearsal(config: Config, folder: Path, port: int) -> Config:
     return Config(
         node=replace(config.node, data_dir=folder / "data"),
         cluster=replace(config.cluster, members=members),
-        raft=replace(config.raft, listen=_find_unused_address(), link_keys="off"),
+        raft=replace(config.raft, listen=find_unused_address(), link_keys="off"),
         rpc=RpcSection(listen=_change_port(config.rpc.listen, port), drain_ms=config.rpc.drain_ms),
         # A node writes files beside its certificate, and finds its CA beside its private key.
         tls=replace(config.tls, certificate=folder / "node.pem", private_key=folder / "node.key"),
@@ -96,8 +96,8 @@ def _change_port(address: str, port: int) -> str:
     return f"{address.rpartition(':')[0]}:{port}"
 
 
-def _find_unused_address() -> str:
-    """A node needs a Raft listener even if it has no peer."""
+def find_unused_address() -> str:
+    """Returns an address on loopback. A node needs one for Raft even if it has no peer."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{probe.getsockname()[1]}"
