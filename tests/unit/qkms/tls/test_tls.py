@@ -126,11 +126,8 @@ CASES = {
     "weak key": case(WEAK, NEITHER),
     "weak key, legacy": case(WEAK, BOTH, legacy_ciphers=True),
     "other host": case(GOOD, AS_CLIENT, host="other.site.example"),
-    "common name only": case(issue(ROOT, HOST), BOTH),
+    "common name only": case(issue(ROOT, HOST), AS_CLIENT),
     "common name beside another name": case(issue(ROOT, HOST, dns("other.example")), AS_CLIENT),
-    "common name beside a URI": case(
-        issue(ROOT, HOST, x509.SubjectAlternativeName([x509.UniformResourceIdentifier("spiffe://a/b")])), BOTH
-    ),
     "name in capitals": case(issue(ROOT, "leaf", dns(HOST.upper())), BOTH),
     "wildcard": case(issue(ROOT, "leaf", dns("*.site.example")), BOTH),
     "wildcard for two labels": case(issue(ROOT, "leaf", dns("*.site.example")), AS_CLIENT, host=f"a.{HOST}"),
@@ -148,6 +145,7 @@ class Standard:
     def __init__(self, folder, own, *, server, ca=None, host=None, maximum=None, ciphers=None, **options):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = host is not None
+        context.hostname_checks_common_name = False
         context.verify_mode = ssl.CERT_REQUIRED if ca else ssl.CERT_NONE
         context.maximum_version = maximum or ssl.TLSVersion.TLSv1_3
         if ciphers or options.get("legacy_ciphers") or not ca:
@@ -317,10 +315,10 @@ def test_both_ends_learn_why_a_handshake_failed():
         client.receive(server.drain())
 
 
-def test_a_name_constraint_holds_for_a_host_in_the_common_name():
-    constrained = issue(ROOT, "ca", CA, x509.NameConstraints([x509.DNSName("other.example")], None))
-    assert accepts(dial(), serve(issue(MIDDLE, HOST)))
-    assert not accepts(dial(), serve(issue(constrained, HOST)))
+def test_a_name_constraint_holds_for_dns_names_and_not_for_a_nodes_id():
+    constrained = issue(ROOT, "ca", CA, x509.NameConstraints([x509.DNSName("site.example")], None))
+    assert accepts(dial(), serve(issue(constrained, "kms1.fra", dns(HOST))))
+    assert not accepts(dial(host="kms1.fra"), serve(issue(constrained, "kms1.fra", dns("kms1.fra"))))
 
 
 def test_changed_record_ends_the_session():

@@ -105,6 +105,7 @@ async def test_without_an_identity_the_host_is_checked_and_the_error_helps(
         told = await refusal(port, vendor.ca, sae)
     assert "cn:KMS A" in told
     assert "not for ip:127.0.0.1; if this is the right KME, set kme_identity" in told
+    assert 'kme_identity = "cn:NAME"' in told
 
 
 async def test_the_kmes_own_certificate_can_replace_the_ca(vendor: Vendor, sae: Pair, device: Pair) -> None:
