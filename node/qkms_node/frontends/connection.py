@@ -123,6 +123,9 @@ class Connection(asyncio.Transport):
             return
         self._send(session.drain())
         if session.established and not self._closed:
+            # No session ticket carries our ACK. Without TCP_NODELAY, a client would hold its request for 40 ms.
+            with suppress(OSError, AttributeError):  # only Linux has the option
+                self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
             self._owner.established(self)
             self._deliver(plaintext, session.peer_closed)
 

@@ -298,3 +298,18 @@ async def test_an_idle_connection_that_does_not_drain_is_cut(tmp_path, monkeypat
         reader, _ = await opened(served, "alice")
         served.listener.settings = replace(served.listener.settings, idle_s=0.05)
         assert await is_closed(reader)
+
+
+async def test_the_end_of_a_handshake_is_acknowledged_at_once(tmp_path, monkeypatch):
+    """Linux delays its ACKs once a connection has answered a message, and TCP_QUICKACK then reads as 0."""
+    modes = []
+    monkeypatch.setattr(
+        Echo,
+        "connection_made",
+        lambda _, transport: modes.append(transport._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK)),
+    )
+    monkeypatch.setattr(Echo, "drain", lambda _: None)
+    async with listening(tmp_path, Echo) as served:
+        await served.connect(served.client("payments"))
+        await eventually(lambda: modes)
+    assert modes == [1]
