@@ -101,9 +101,7 @@ class KeyCache:
     ) -> bytes:
         """Has the cluster decrypt a key; a refusal ends its lease. Raises QkmsError."""
         try:
-            return self._client.decrypt(
-                self._name, wrapped, context=CONTEXT, consistency=consistency, timeout=timeout, correlation_id=uid
-            ).plaintext
+            return unwrap_key(self._client, self._name, wrapped, consistency, timeout, uid)
         except e.QkmsError as error:
             entry = self._entries.get(wrapped)
             if entry is not None and verdict(error) is Verdict.REFUSED:
@@ -149,6 +147,15 @@ class KeyCache:
     def _list(self) -> list[tuple[bytes, _Entry]]:
         with self._lock:
             return list(self._entries.items())
+
+
+def unwrap_key(
+    client: Client, name: str, wrapped: bytes, consistency: Consistency, timeout: float | None, uid: str
+) -> bytes:
+    """Has the cluster decrypt a wrapping key under the key `name`. Raises QkmsError."""
+    return client.decrypt(
+        name, wrapped, context=CONTEXT, consistency=consistency, timeout=timeout, correlation_id=uid
+    ).plaintext
 
 
 def read_keys(path: Path, name: str) -> list[bytes]:

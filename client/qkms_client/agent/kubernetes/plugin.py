@@ -21,7 +21,6 @@ from qkms_client.agent.kubernetes import wrapping_keys
 from qkms_client.agent.kubernetes.socket_file import serve_at
 from qkms_client.agent.kubernetes.wrapping_keys import ANNOTATION, NotReady, WrappingKeys
 from qkms_client.errors import Category, QkmsError
-from qkms_client.types.names import key_name
 
 VERSION = "v2"
 HEALTHY = "ok"
@@ -76,11 +75,11 @@ class Plugin(kms_pb2_grpc.KeyManagementServiceServicer):
         )
 
     def Decrypt(self, request: pb.DecryptRequest, context: grpc.ServicerContext) -> pb.DecryptResponse:  # noqa: N802
-        """Decrypts what any plugin for the same key has encrypted."""
+        """Decrypts what any plugin has encrypted, with the key that the request names."""
         uid = request.uid[:MAX_UID]
         with self._refusing("Decrypt", uid, context):
-            wrapped = _read_wrapped_key(request, self._keys.name)
-            plaintext = self._keys.decrypt(request.ciphertext, wrapped, uid, _choose_timeout(context))
+            name, wrapped = _read_wrapped_key(request)
+            plaintext = self._keys.decrypt(request.ciphertext, wrapped, uid, _choose_timeout(context), name)
         self._report("decrypted", uid=uid, key_id=request.key_id, offline=self._keys.is_offline)
         return pb.DecryptResponse(plaintext=plaintext)
 
@@ -136,8 +135,8 @@ def ask_status(socket: Path) -> pb.StatusResponse | None:
             return None
 
 
-def _read_wrapped_key(request: pb.DecryptRequest, name: str) -> bytes:
-    """Returns the annotation, if the key_id agrees with it and with the plugin's key."""
+def _read_wrapped_key(request: pb.DecryptRequest) -> tuple[str, bytes]:
+    """Returns the key that the key_id names, if any, and the annotation. Both must have the same version."""
     if set(request.annotations) != {ANNOTATION}:
         raise _InvalidRequest(f"the annotations must be exactly {ANNOTATION}; did another plugin write this?")
     wrapped = request.annotations[ANNOTATION]
@@ -145,13 +144,12 @@ def _read_wrapped_key(request: pb.DecryptRequest, name: str) -> bytes:
         version = ciphertext_version(wrapped)
     except CiphertextMalformed:
         raise _InvalidRequest(f"the annotation {ANNOTATION} is damaged") from None
-    if request.key_id:
-        found = _KEY_ID.fullmatch(request.key_id)
-        if found is None or int(found["version"]) != version:
-            raise _InvalidRequest(f"key_id does not name version {version}, which the annotation has")
-        if key_name(found["name"]) != key_name(name):
-            raise _InvalidRequest(f"the data is under the key {found['name']}, but this plugin has --key {name}")
-    return wrapped
+    if not request.key_id:
+        return "", wrapped
+    found = _KEY_ID.fullmatch(request.key_id)
+    if found is None or int(found["version"]) != version:
+        raise _InvalidRequest(f"key_id does not name version {version}, which the annotation has")
+    return found["name"], wrapped
 
 
 def _choose_timeout(context: grpc.ServicerContext) -> float:

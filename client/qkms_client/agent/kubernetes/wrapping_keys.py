@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from cryptography.exceptions import InvalidTag
@@ -26,12 +27,13 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from qkms.errors import CiphertextMalformed
 from qkms_client.agent.events import EventSink
-from qkms_client.agent.kubernetes.key_cache import CONTEXT, KeyCache
+from qkms_client.agent.kubernetes.key_cache import CONTEXT, KeyCache, unwrap_key
 from qkms_client.consistency import STALE_OK, Consistency, linearizable
 from qkms_client.errors import CiphertextRejected, PermissionDenied, QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.transport.failures.retry import Verdict, verdict
 from qkms_client.types import Encrypted, Key, KeyVersion, VersionState
+from qkms_client.types.names import key_name
 
 ANNOTATION = "wrapping-key.qkms.dev"
 NONCE_BYTES = 12
@@ -157,11 +159,17 @@ class WrappingKeys:
         nonce = secrets.token_bytes(NONCE_BYTES)
         return nonce + AESGCM(current.key).encrypt(nonce, plaintext, None), current
 
-    def decrypt(self, ciphertext: bytes, wrapped: bytes, uid: str = "", timeout: float = math.inf) -> bytes:
+    def decrypt(
+        self, ciphertext: bytes, wrapped: bytes, uid: str = "", timeout: float = math.inf, name: str = ""
+    ) -> bytes:
         """Decrypts with the wrapping key that was stored with the data. Raises QkmsError, NotReady.
 
-        `timeout` shortens the wait for a key that is not loaded.
+        `timeout` shortens the wait for a key that is not loaded. `name` is the key that the data was written
+        under. If the plugin has another key by now, only the cluster decrypts the former one's wrapping keys.
         """
+        if name and key_name(name) != key_name(self.name):
+            unwrap = partial(unwrap_key, self._client, name)
+            return _require_decrypted(_try_keys([self._load(unwrap, wrapped, timeout, uid)], ciphertext))[1]
         found = None
         with suppress(CiphertextMalformed):  # the cluster names the problem
             found = None if self._expired else _try_keys(self._cache.find_keys(wrapped), ciphertext)
@@ -170,7 +178,7 @@ class WrappingKeys:
                 key = (
                     self._cache.unwrap(wrapped, STALE_OK, FALLBACK_S, uid)
                     if found
-                    else self._load(wrapped, timeout, uid)
+                    else self._load(self._cache.unwrap, wrapped, timeout, uid)
                 )
                 found = _try_keys([key], ciphertext)
             except QkmsError as error:
@@ -178,19 +186,17 @@ class WrappingKeys:
                     raise
                 self._record_failure(error)
                 self._report_change()
-        if found is None:
-            raise CiphertextRejected("the ciphertext does not verify: it was altered")
-        key, plaintext = found
+        key, plaintext = _require_decrypted(found)
         self._record_use(wrapped, key)
         return plaintext
 
-    def _load(self, wrapped: bytes, timeout: float, uid: str) -> bytes:
+    def _load(self, unwrap: Callable[..., bytes], wrapped: bytes, timeout: float, uid: str) -> bytes:
         is_limited = self._unavailable
         if is_limited and not self._waiting.acquire(blocking=False):
             raise NotReady(f"the key is not loaded, and the cluster is unavailable: {self._problem}")
         try:
             shorter = timeout if timeout < self._client.profile.timeout_s else None
-            return self._cache.unwrap(wrapped, STALE_OK, shorter, uid)
+            return unwrap(wrapped, STALE_OK, shorter, uid)
         finally:
             if is_limited:
                 self._waiting.release()
@@ -304,6 +310,12 @@ def _may_encrypt(key: Key, version: KeyVersion | None) -> bool:
     """Whether a version is active, or merely superseded by a rotation."""
     states = (VersionState.ACTIVE, VersionState.DEACTIVATED)
     return version is not None and version.state in states and version.version >= key.min_encrypt_version
+
+
+def _require_decrypted(found: tuple[bytes, bytes] | None) -> tuple[bytes, bytes]:
+    if found is None:
+        raise CiphertextRejected("the ciphertext does not verify: it was altered")
+    return found
 
 
 def _try_keys(keys: Iterable[bytes], ciphertext: bytes) -> tuple[bytes, bytes] | None:

@@ -408,7 +408,6 @@ def test_decrypt_checks_key_id_and_annotations(kms, tmp_path):
     with served(kms, tmp_path / "kms.sock") as stub:
         made = stub.Encrypt(pb.EncryptRequest(plaintext=b"seed"))
         for changed, problem in (
-            ({"key_id": "other/1"}, "under the key other"),
             ({"key_id": f"{kms.name}/2"}, "does not name version 1"),
             ({"key_id": "?"}, "does not name version 1"),
             ({"annotations": {}}, "must be exactly"),
@@ -502,3 +501,16 @@ def test_an_unusable_path_is_refused(kms, tmp_path, name, problem):
     with pytest.raises(SocketUnavailable, match=problem):
         serve_briefly(kms, tmp_path / name)
     assert (tmp_path / "notes").read_text() == "mine"
+
+
+def test_a_plugin_with_another_key_reads_the_secrets_of_the_former_one(kms, tmp_path):
+    with served(kms, tmp_path / "kms.sock") as stub:
+        made = stub.Encrypt(pb.EncryptRequest(plaintext=b"seed"))
+    former, kms.name = kms.name, kms.create_key(f"{kms.name}-new").key_id
+    with served(kms, tmp_path / "kms.sock") as stub:
+        assert stub.Encrypt(pb.EncryptRequest(plaintext=b"new")).key_id == f"{kms.name}/1"
+        assert stub.Decrypt(to_decrypt(made)).plaintext == b"seed"
+        kms.disable_key(former)
+        with pytest.raises(grpc.RpcError, match="KEY_DISABLED"):
+            stub.Decrypt(to_decrypt(made))
+        assert stub.Status(pb.StatusRequest()).healthz == "ok"
