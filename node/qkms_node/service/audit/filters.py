@@ -32,7 +32,8 @@ class Filter:
     """Selects records: patterns (empty: any), times in milliseconds (0: open).
 
     Attributes:
-        resource: Also matches each version that a call has asked for, and each other key in its decisions.
+        resource: A key also stands for its parts, such as its versions. It also matches each version that a call
+            has asked for, and each other key in its decisions.
         credential: Without `/` and `*`, it is the id of a token, or a serial number that stands for its lineage.
     """
 
@@ -86,9 +87,9 @@ class Filter:
     def _has_resource(self, fields: Fields) -> bool | None:
         """Returns None if the record cannot tell."""
         pattern = self.resource
-        if matches(pattern, fields.resource):
-            return True
         own = fields.resource.removeprefix("keys/").partition("/")[0]
+        if matches(pattern, fields.resource) or matches(pattern, "/".join(fields.resource.split("/")[:2])):
+            return True
         for _, key_id, _, _ in fields.decisions:
             if key_id != own and is_key_id(key_id) and matches(pattern, f"keys/{key_id}"):
                 return True

@@ -19,6 +19,7 @@ OLD = Fields(1, 5, **DECRYPT)
 OLD_READ = Fields(1, 5, resource="keys/pay", decisions=(("keys.get", "pay", True, "rule"),))
 OLD_UPDATE = Fields(1, 5, method="KeyService/UpdateKey", decisions=(("keys.update", "pay", False, ""),))
 COUNTED = Fields(1, 5, principal="shop", count=9)
+DESTRUCTION = Fields(1, 5, method="destroy_version", resource="keys/pay/versions/1")
 OWN = Fields(1, 5, method="audit/deleted")
 
 
@@ -44,6 +45,8 @@ OWN = Fields(1, 5, method="audit/deleted")
         (COUNTED, Filter(principal="shop"), "found"),
         (COUNTED, Filter(resource="keys/pay"), "counted"),
         (COUNTED, Filter(resource="keys/pay", principal="other"), ""),
+        (DESTRUCTION, Filter(resource="keys/pay"), "found"),
+        (DESTRUCTION, Filter(resource="keys/pa"), ""),
         (OWN, Filter(credential=FIRST), ""),
     ],
 )
