@@ -10,10 +10,12 @@ a crafted file cannot make a node allocate all its memory.
 """
 
 import hmac
+import threading
 from dataclasses import dataclass
 
 from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
+from qkms import system
 from qkms.crypto import labels
 from qkms.crypto.hkdf import expand
 from qkms.errors import InvalidInput, PassphraseRejected
@@ -24,6 +26,12 @@ CHECK_BYTES = 32
 ENCODED_BYTES = 9 + SALT_BYTES
 MIN_MEMORY_KIB = 8 * 1024
 MAX_MEMORY_KIB = 4 * 1024 * 1024
+
+_DERIVING = threading.Lock()
+"""Under cryptography 50, which the SDK allows, two threads that run Argon2id at once deadlock."""
+system.register_at_fork(
+    before=_DERIVING.acquire, after_in_parent=_DERIVING.release, after_in_child=_DERIVING.release
+)
 
 
 @dataclass(frozen=True)
@@ -86,6 +94,7 @@ def passphrase_keys(passphrase: bytes, parameters: Argon2Parameters) -> Passphra
         lanes=parameters.lanes,
         memory_cost=parameters.memory_kib,
     )
-    stretched = argon2.derive(passphrase)
+    with _DERIVING:
+        stretched = argon2.derive(passphrase)
     block = expand(stretched, labels.lp(labels.PASSPHRASE_KEYS, parameters.encode()), 64)
     return PassphraseKeys(block[:32], block[32:])

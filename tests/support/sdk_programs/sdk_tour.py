@@ -281,11 +281,16 @@ def log_in():
 
 
 def use_memory_server():
+    from qkms.crypto.passphrase import Argon2Parameters, passphrase_keys
     from qkms_client.testing import MemoryServer
 
     with MemoryServer() as server, server.client("payments") as kms:
         key = create(kms)
         assert kms.decrypt(key, kms.encrypt(key, b"text")).plaintext == b"text"
+        # This extra brings cryptography 50, under which two threads that run Argon2id at once deadlock.
+        parameters = [Argon2Parameters(bytes(16), 65_536, 3, 4)] * 6
+        with ThreadPoolExecutor(3) as pool:
+            assert len({keys.check for keys in pool.map(passphrase_keys, [b"words"] * 6, parameters)}) == 1
 
 
 if __name__ == "__main__":
