@@ -155,7 +155,10 @@ class VersionDestroyed(QkmsError):
 
     default_reason = "VERSION_DESTROYED"
     category = Category.NOT_FOUND
-    advice = "restore the version if its grace period is not over; otherwise the data is gone"
+    advice = (
+        "within its grace period, qkms keys restore brings the version back; afterwards, qkms backup recover "
+        "does, until the backups that have it are deleted"
+    )
 
 
 class VersionIsPrimary(QkmsError):
