@@ -15,7 +15,6 @@ from dataclasses import dataclass
 
 from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
-from qkms import system
 from qkms.crypto import labels
 from qkms.crypto.hkdf import expand
 from qkms.errors import InvalidInput, PassphraseRejected
@@ -29,9 +28,6 @@ MAX_MEMORY_KIB = 4 * 1024 * 1024
 
 _DERIVING = threading.Lock()
 """Under cryptography 50, which the SDK allows, two threads that run Argon2id at once deadlock."""
-system.register_at_fork(
-    before=_DERIVING.acquire, after_in_parent=_DERIVING.release, after_in_child=_DERIVING.release
-)
 
 
 @dataclass(frozen=True)
