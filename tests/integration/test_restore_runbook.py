@@ -21,6 +21,7 @@ from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from real_clusters import released
 from runbooks.runbook_cluster import NODES, open_runbook_cluster
+from runbooks.stolen_cas import forge, require_refused
 from runbooks.walkthrough import Shell, by_hand, read_blocks, split_commands
 from sdk_programs.attached_service import KEY
 
@@ -119,7 +120,7 @@ def test_what_is_ten_seconds_old_survives_the_loss_of_every_node(tmp_path):
         output = shell.run(restore, typed=shares)
         assert re.search(r"segments: +\d+ frames?,", output)
         assert "Lost" not in output
-        assert output.count("the lost node's intermediate CA is revoked") == 2
+        assert len(re.findall(r"the lost node's CA \w+ is revoked", output)) == 2
         shell.require_shown(PAGE, "Restore a cluster")
         assert late.decrypt(KEY, ciphertext, timeout=patient(30)).plaintext == b"new"
         if vault is not None:
@@ -141,16 +142,30 @@ def test_a_restore_to_an_earlier_time_locks_out_no_service_that_has_renewed_sinc
         kms.create_key("intruders")
         if loses_shares:
             kms.init_recovery(3, 2, replace=made.set_id)
-        shell.run("qkms --profile shop/profile.toml cert renew")
+        shell.run("cp -r example/node-1 first\nqkms cert intermediate node-1 --ca example/ca")
+        shell.run("qkms --profile shop/profile.toml cert renew\ncp -r example/node-1 second")
         time.sleep(10)  # until the folder has everything
         for node in NODES:
             cluster.kill(node)
 
         _, restore = replace_nodes(cluster, backups)
-        output = shell.run(f"{restore} --audit-until {until}", typed="\n".join(made.texts[:2]))
-        assert ("the lost node's intermediate CA is revoked" in output) is not loses_shares
-        assert ("revoke the lost node's intermediate CA" in output) is loses_shares
-        assert ("intermediates/node-1.old*.pem" in output) is loses_shares
+        restore += f" --audit-until {until}"
+        shares = "\n".join(made.texts[:2])
+        if loses_shares:
+            assert "--revoke-lost-cas" in shell.run(restore, typed=shares, status=REFUSED)
+            commands = re.findall(
+                r"`(qkms cert revoke .*)`", shell.run(f"{restore} --keep-lost-cas", typed=shares)
+            )
+            shell.run(f"export QKMS_PROFILE={tmp_path}/example/operator/profile.toml")
+            assert "removed-ca-valid" in shell.run("qkms status || true")
+            shell.run(f"echo x | qkms --profile shop/profile.toml encrypt {KEY} --base64")
+            shell.wait_until("qkms cert inventory", "/service/shop ", 2)
+            shell.run("\n".join(commands))
+        else:
+            assert "To do by hand" not in shell.run(restore, typed=shares)
+        for home in ("first", "second"):
+            require_refused(forge(cluster, f"from-{home}", home=home))
+        assert "removed-ca-valid" not in shell.run("qkms status || true")
         with Client.from_profile(tmp_path / "shop/profile.toml") as shop:
             assert shop.decrypt(KEY, ciphertext, timeout=patient(30)).plaintext == b"old"
 

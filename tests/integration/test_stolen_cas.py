@@ -1,29 +1,37 @@
 """The runbooks of docs/operate/certificates.md lock out forged certificates, while honest services carry on."""
 
+import re
 import shutil
 import time
 import tomllib
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import timedelta
 
 import pytest
 import tomli_w
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
 
 from foreign_keys.issuers import Issuer
+from qkms.pki.algorithms import P256, generate_key
 from qkms.pki.authority import Authority, Subject, read_certificates
-from qkms.pki.chains import is_issued_by
-from qkms_client import Client, errors, load_profile
+from qkms.pki.chains import is_issued_by, to_pem
+from qkms.pki.leaf import authority_key_id
+from qkms_client import Client, load_profile
+from qkms_client.cli.failure import REFUSED
 from qkms_client.transport.identity.renewal import renew
-from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.waits import patient
+from qkms_node.ledger.members.cluster_version import SUPPORTED
 from real_clusters import released
 from runbooks.runbook_cluster import INIT, NODES, SERVICE, open_runbook_cluster
+from runbooks.stolen_cas import OPERATOR, forge, note_theft, open_ca, require_refused, write_profile
+from runbooks.typed_joins import replace_while_joining
 from runbooks.walkthrough import read_blocks
 from sdk_programs.attached_service import KEY
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 PAGE = "operate/certificates.md"
-HONEST = (SERVICE, "operator/operator", *(f"node/{node}" for node in NODES))
 POD = "spiffe://example/service/pod"
 THEFT = "2026-03-01T12:00Z"
 OWNERS = (*(f"example/{node}" for node in NODES), "example/operator", "shop")
@@ -33,47 +41,6 @@ OWNERS = (*(f"example/{node}" for node in NODES), "example/operator", "shop")
 def old():
     """The folder with the programs of 0.1.0, whose files lack chains and intermediates."""
     return released.install("a0bb15a").parent
-
-
-def forge(cluster, name, principal="spiffe://example/operator/operator"):
-    """Returns a profile whose certificate is signed with the key in the folder of node-1."""
-    home = cluster.folder / "example/node-1"
-    folder = cluster.folder / name
-    stolen = Authority.load(home / "ca.pem", home / "ca.key", home / "ca.passphrase")
-    shutil.copytree(cluster.folder / "example/operator", folder)
-    for end, content in zip(("pem", "key"), stolen.issue(Subject(principal, name)), strict=True):
-        (folder / f"operator.{end}").write_bytes(content)
-    return load_profile(folder / "profile.toml")
-
-
-def note_theft(cluster):
-    """Returns the time, once the inventory has the honest certificates."""
-
-    def require_known():
-        listed = cluster.shell.run("qkms cert inventory")
-        if missing := [each for each in HONEST if each not in listed]:
-            raise NotYet(f"the inventory lacks {missing}")
-
-    wait_for("the inventory", require_known, 60)
-    return datetime.now(UTC).isoformat()
-
-
-def require_refused(profile):
-    def probe():
-        with Client(profile) as thief:
-            for node in profile.endpoints:
-                try:
-                    thief.status(node=node, timeout=5)
-                except errors.QkmsError as error:
-                    if "revoked" in str(error):
-                        continue
-                raise NotYet(f"{node} does not call the certificate revoked")
-
-    wait_for("the revocation", probe, 30)
-    before = profile.certificate.read_bytes()
-    with pytest.raises(errors.QkmsError, match="revoked"):
-        renew(profile)
-    assert profile.certificate.read_bytes() == before
 
 
 def distribute(cluster, source, *owners):
@@ -121,6 +88,94 @@ def test_a_compromised_signing_node_among_programs_of_the_last_release(tmp_path,
         assert [service.errors for service in services] == [[], []]
 
 
+def forge_below_own_ca(cluster, home):
+    """Returns a profile under a CA that has the stolen one's name and another key. TLS counts that as no level."""
+    stolen = open_ca(cluster, home)
+    above = stolen.certificate
+    key = generate_key(P256)
+    dates = above.not_valid_before_utc, above.not_valid_after_utc
+    builder = x509.CertificateBuilder(
+        above.subject, above.subject, key.public_key(), 1, *dates, list(above.extensions)[:2]
+    )
+    builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    builder = builder.add_extension(authority_key_id(above, above.public_key()), critical=False)
+    below = builder.sign(stolen._key, SHA256())
+    certificate, private_key = Authority(key, [below]).issue(Subject(OPERATOR, "thief"))
+    return write_profile(cluster, "below", (certificate + to_pem([below, above]), private_key))
+
+
+def test_the_runbook_ends_every_ca_of_a_node_whatever_the_files_say(tmp_path):
+    with open_runbook_cluster(tmp_path) as cluster:
+        shell = cluster.shell
+        shell.run("qkms --profile shop/profile.toml cert renew\ncp -r example/node-1 first")
+        shell.run("qkms cert intermediate node-1 --ca example/ca\nqkms cert renew")
+        service = cluster.attach()
+        shell.run("qkms-node init --ca example/ca --for-restore --dir abandoned --node node-1=10.0.0.1")
+        theft = note_theft(cluster)
+        below = forge_below_own_ca(cluster, "first")
+        with Client(below) as thief:
+            tokens = [
+                thief.create_token(each, ttl=timedelta(hours=1)).record.name for each in (f"{OPERATOR}2", SERVICE)
+            ]
+
+        revoke = "qkms cert revoke --issuer"
+        overwritten = f"{revoke} example/ca/intermediates/node-1.pem --keep-known-before {theft}"
+        assert "--issuer nodes/node-1" in shell.run(overwritten, status=REFUSED)
+        assert "it locks out every client" in shell.run(f"{revoke} nodes/node-1", status=REFUSED)
+        assert tokens[0] in shell.run(f"{revoke} nodes/node-1 --keep-known-before {theft}")
+        for forged in (below, forge(cluster, "earlier", home="first"), forge(cluster, "present")):
+            require_refused(forged)
+        assert [each.name for each in cluster.operator.list_tokens()] == tokens[1:]
+
+        clean_up, of_root = read_blocks("operate/drills.md", "After a drill with production's CA")
+        shell.run(clean_up + of_root.replace("drill/", "abandoned/"))
+        require_refused(forge(cluster, "drilled", home="abandoned/node-1"))
+        require_refused(load_profile(tmp_path / "abandoned/operator/profile.toml"))
+        shell.run("qkms --profile shop/profile.toml cert renew")
+        cluster.require_watched(service)
+        assert service.errors == []
+        assert not {"removed-ca-valid", "cannot-sign"} & set(
+            re.findall(r"[\w-]+", shell.run("qkms status || true"))
+        )
+
+
+@pytest.mark.soak(reason="test_node_cas.py has the rule, and test_rolling_upgrade.py upgrades under load")
+def test_a_node_that_dies_during_an_upgrade_loses_all_its_cas(tmp_path):
+    last = released.install(released.LAST)
+
+    def create_with_last_release(cluster):
+        shutil.rmtree(tmp_path / "example")
+        cluster.shell.run(f"{last.parent}/{INIT}")
+        cluster.program = f"{last.parent}/qkms-node"
+
+    with open_runbook_cluster(tmp_path, create_with_last_release) as cluster:
+        shell = cluster.shell
+        shell.run("qkms --profile shop/profile.toml cert renew\ncp -r example/node-1 first")
+        assert is_under(cluster, "shop/shop.pem", "example/ca/intermediates/node-1.pem")
+        shell.run(f"{last.parent}/qkms cert intermediate node-1 --ca example/ca")
+        service = cluster.attach(last)
+        note_theft(cluster)
+        cluster.program = "qkms-node"
+        for node in NODES[1:]:
+            shell.stop(f"example/{node}")
+            cluster.start(node)
+            shell.wait_until("qkms status || true", "the cluster can take 1 node failure")
+            cluster.require_watched(service)
+        cluster.kill("node-1")
+        assert cluster.operator.status("node-2").cluster_version == released.LAST_CLUSTER_VERSION
+
+        replace_while_joining(cluster, "qkms cluster replace node-1 node-1 --ca example/ca", "host", "node-1")
+        for home in ("first", "example/node-1"):
+            require_refused(forge(cluster, f"from-{home[-1]}", home=home))
+        shell.wait_until("qkms status || true", "upgrade-pending", 0)
+        status = cluster.operator.status("node-1")
+        assert status.cluster_version == SUPPORTED
+        assert status.signs
+        shell.run("qkms --profile shop/profile.toml cert renew")
+        cluster.require_watched(service)
+        assert "removed-ca-valid" not in shell.run("qkms status || true")
+
+
 def test_the_files_of_a_removed_node_issue_nothing_while_its_renewals_and_logins_go_on(tmp_path):
     issuer = Issuer()
     (tmp_path / "token").write_text(issuer.token(exp=2**31))
@@ -143,8 +198,7 @@ def test_the_files_of_a_removed_node_issue_nothing_while_its_renewals_and_logins
             # The removed node still runs, and is the first that the pod asks for a new login.
             assert pod.decrypt(KEY, ciphertext, timeout=patient(15)).plaintext == b"x"
             cluster.kill("node-1")
-        forged = forge(cluster, "forged")
-        require_refused(replace(forged, endpoints={node: forged.endpoints[node] for node in NODES[1:]}))
+        require_refused(forge(cluster, "forged"), *NODES[1:])
         cluster.require_watched(service)
         assert service.errors == []
 
@@ -160,8 +214,7 @@ def test_a_node_that_continues_alone_refuses_what_the_lost_nodes_files_issue(tmp
         cluster.shell.run("qkms-node continue-alone --config example/node-3/node.toml --yes")
         cluster.start("node-3")
         cluster.require_watched(service, in_new_history=True)
-        forged = forge(cluster, "forged")
-        require_refused(replace(forged, endpoints={"node-3": forged.endpoints["node-3"]}))
+        require_refused(forge(cluster, "forged"), "node-3")
 
 
 def test_a_stolen_key_of_a_root_that_the_first_release_gave_to_nodes(tmp_path, old):

@@ -7,17 +7,17 @@ from hypothesis.stateful import invariant, precondition, rule
 
 from ledgers.ledger_machine import LedgerMachine
 from ledgers.ledger_world import NODES, request, seeded
-from qkms.serials import build_serial, format_serial
+from qkms.serials import build_serial, format_serial, read_lineage
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
-from qkms_node.ledger.members.cluster_version import RELEASE_0_13
+from qkms_node.ledger.members.cluster_version import RELEASE_0_14
 from qkms_node.ledger.members.records import MemberRecord, MemberRole, SettingsRecord
 
 ROOT = "0" * 64
-OF_NODE_2 = "2" * 64
+OF_NODE_2 = ("2" * 64, "3" * 64, "4" * 64)
 PRINCIPALS = st.sampled_from(("alice", "bob"))
-INTERMEDIATES = st.sampled_from(("1" * 64, OF_NODE_2))
+INTERMEDIATES = st.sampled_from(("1" * 64, *OF_NODE_2))
 LIFETIME_MS = 1_000
 
 
@@ -31,7 +31,15 @@ class Issued:
 
 class CertificatesInAnyOrder(LedgerMachine):
     COMMANDS = frozenset(
-        {c.RevokeCertificates, c.RecordCertificates, c.CreateToken, c.CreateGrant, c.RemoveMember, c.AdvanceTime}
+        {
+            c.ReportSettings,
+            c.RevokeCertificates,
+            c.RecordCertificates,
+            c.CreateToken,
+            c.CreateGrant,
+            c.RemoveMember,
+            c.AdvanceTime,
+        }
     )
 
     def __init__(self):
@@ -41,16 +49,19 @@ class CertificatesInAnyOrder(LedgerMachine):
         self.issuers = set()
         self.cutoffs = {}
         self.logins = {}
+        self.of_operators = {}
         self.holdings = {}
         """By id of a token or grant: its principals, and when it was made."""
+        self.held = [OF_NODE_2[0]]
+        """The CAs that node-2 has reported, the present one last."""
         self.spared = None
         """After the removal of node-2: the certificates that were known then."""
 
     def beginning(self):
         world = seeded()
         world.do(c.BootstrapMembers(tuple(MemberRecord(n, n, n, n, MemberRole.VOTER) for n in NODES)))
-        world.do(c.RaiseVersion(RELEASE_0_13))
-        world.do(c.ReportSettings("node-2", SettingsRecord("", ("signing",), "keyfile", ca_key=OF_NODE_2)))
+        world.do(c.RaiseVersion(RELEASE_0_14))
+        world.do(c.ReportSettings("node-2", SettingsRecord("", ("signing",), "keyfile", ca_key=OF_NODE_2[0])))
         return world
 
     def add(self, principal, family, first_issue_ms, issuer):
@@ -62,12 +73,19 @@ class CertificatesInAnyOrder(LedgerMachine):
     def is_revoked(self, one):
         is_old = one.id.first_issue_ms < self.cutoffs.get(one.id.principal, 0)
         is_unknown = self.spared is not None and one.id.fingerprint not in self.spared
-        if is_unknown and one.id.issuers[0] == OF_NODE_2:
+        if is_unknown and one.id.issuers[0] in self.held:
             return True
         return is_old or one.family in self.families or one.id.issuers[0] in self.issuers
 
     def revoke(self, selector, changes):
-        self.do(c.RevokeCertificates(request(), selector), changes=changes)
+        def is_covered(one):
+            if selector.serial:
+                return read_lineage(one.id.serial) == read_lineage(selector.serial)
+            is_old = one.id.principal == selector.principal and one.id.first_issue_ms < selector.issued_before_ms
+            return is_old or selector.issuer in one.id.issuers
+
+        self.do(c.RevokeCertificates(request(), selector, administrators=("operator",)), changes=changes)
+        self.of_operators = {name: one for name, one in self.of_operators.items() if not is_covered(one)}
 
     @rule(principal=PRINCIPALS, issuer=INTERMEDIATES)
     def issue(self, principal, issuer):
@@ -119,6 +137,15 @@ class CertificatesInAnyOrder(LedgerMachine):
             if principal in principals and create_ms <= cutoff:
                 del self.holdings[name]
 
+    @rule(data=st.data())
+    @precondition(lambda self: self.issued)
+    def issue_token_to_an_operator(self, data):
+        one = data.draw(st.sampled_from(self.issued))
+        name = f"e{self.world.state.revision:031x}"
+        command = c.CreateToken(request(principal=one.id.principal), name, "operator", 10**9, certificate=one.id)
+        if self.do(command, "PERMISSION_DENIED" if self.is_revoked(one) else "").changed:
+            self.of_operators[name] = one
+
     @rule(principal=PRINCIPALS)
     def issue_token(self, principal):
         name = f"f{self.world.state.revision:031x}"
@@ -130,6 +157,13 @@ class CertificatesInAnyOrder(LedgerMachine):
         name = f"g{self.world.state.revision}"
         self.do(c.CreateGrant(request(principal=grantor), name, grantee, ("crypto.decrypt",), ("a",), (), 10**9))
         self.holdings[name] = (grantor, grantee), self.world.time_ms
+
+    @rule(ca_key=st.sampled_from(OF_NODE_2))
+    @precondition(lambda self: self.spared is None)
+    def replace_the_ca(self, ca_key):
+        settings = SettingsRecord("", ("signing",), "keyfile", ca_key=ca_key)
+        self.do(c.ReportSettings("node-2", settings), changes=ca_key != self.held[-1])
+        self.held.append(ca_key)
 
     @rule()
     @precondition(lambda self: self.spared is None)
@@ -157,6 +191,6 @@ class CertificatesInAnyOrder(LedgerMachine):
         pruned = {
             name
             for name, one in self.logins.items()
-            if one.id.issuers[0] == OF_NODE_2 and self.spared is not None and one.expire_ms <= self.world.time_ms
+            if one.id.issuers[0] in self.held and self.spared is not None and one.expire_ms <= self.world.time_ms
         }
-        assert {*state.tokens, *state.grants} - pruned == {*logins, *self.holdings} - pruned
+        assert {*state.tokens, *state.grants} - pruned == {*logins, *self.holdings, *self.of_operators} - pruned

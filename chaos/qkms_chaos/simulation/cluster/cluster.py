@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from qkms.fs.pem import PemSource, PemText, as_file
 from qkms.pki.authority import Authority
+from qkms.pki.chains import to_pem
 from qkms.pki.development import Identity
 from qkms_chaos.simulation.cluster.audit_writer import AuditWriter
 from qkms_chaos.simulation.cluster.configuration import (
@@ -67,6 +68,8 @@ class Cluster:
         self.plan = plan
         self.authorities: list[Authority] = []
         """The intermediate CAs that nodes have, or have had."""
+        self.recorded_authorities: list[Authority] = []
+        """Those from before the last bootstrap, which `init --ca` lists in the CA file of each new node."""
         self.network = Network(
             runtime.agenda,
             runtime.make_rng("network"),
@@ -118,6 +121,7 @@ class Cluster:
     def install_initial(self, *, await_restore: bool = False) -> None:
         """Configures and starts the members that bootstrap a cluster."""
         initial = self.plan.machines[: self.plan.nodes]
+        self.recorded_authorities = list(self.authorities)
         for name in initial:
             self.install(name, initial, joining=False, await_restore=await_restore)
 
@@ -131,6 +135,8 @@ class Cluster:
         if self.plan.logins and name not in self.plan.topology.witnesses:
             self.authorities.append(authority := create_intermediate(name))
         config = write_config(self.plan, name, members, qkd, issued, authority, joining)
+        recorded = to_pem(each.certificate for each in self.recorded_authorities)
+        config.tls.ca.write_bytes(config.tls.ca.read_bytes() + recorded)
         config = replace(config, cluster=replace(config.cluster, await_restore=await_restore))
         self.hosts[name].config = self._configure(config)
         self.hosts[name].start()

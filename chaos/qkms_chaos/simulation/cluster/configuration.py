@@ -71,7 +71,7 @@ def write_config(
         rpc=sections.RpcSection(listen=me.rpc_address, drain_ms=500, crypto_listen=crypto),
         tls=tls,
         enrol=sections.EnrolSection(listen=get_enrol_address(name)) if authority else None,
-        ca=_write_ca(etc, authority) if authority else None,
+        ca=write_ca(name, authority) if authority else None,
         seal=_write_seal(plan, etc),
         qkd=qkd,
         root=RootSection(policy=plan.get_policy(name), rotation_period_ms=plan.root_period_ms),
@@ -116,7 +116,9 @@ def _fit_timers(plan: Plan) -> dict[str, Any]:
     }
 
 
-def _write_ca(etc: Path, authority: Authority) -> sections.CaSection:
+def write_ca(name: str, authority: Authority) -> sections.CaSection:
+    """Writes the files of a machine's intermediate CA. A running node loads them."""
+    etc = Path(ROOT, name_settings_disk(name))
     section = sections.CaSection(key_file=etc / "ca.key", passphrase_file=etc / "ca.passphrase")
     replace_durably(etc / "ca.passphrase", PASSPHRASE)
     replace_durably(etc / "ca-chain.pem", to_pem(authority.chain))

@@ -134,7 +134,8 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     episodes = add_late_change(runtime.make_rng("late changes"), episodes)
     episodes = add_nearby(runtime.make_rng("slow disks"), episodes, "slow-disks", lead_s=3, lasts_s=(4, 12))
     rng = runtime.make_rng("revoked principal")
-    return plan, add_nearby(rng, episodes, "revoke-principal", lead_s=1, lasts_s=(0, 2))
+    episodes = add_nearby(rng, episodes, "revoke-principal", lead_s=1, lasts_s=(0, 2))
+    return plan, add_nearby(rng, episodes, "replace-ca", lead_s=2, lasts_s=(0, 3)) if plan.logins else episodes
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:

@@ -93,4 +93,4 @@ def test_continue_alone_names_a_lost_node_whose_ca_it_cannot_revoke(tmp_path, ca
     output = CliRunner().invoke(main, ["continue-alone", "--yes", f"--config={tmp_path}/new/a/node.toml"]).output
 
     assert "a is now the only member" in output
-    assert ("The files of b can still issue certificates" in output) == (ca_key is UNSET)
+    assert ("The files of b may still issue certificates" in output) == (ca_key is UNSET)

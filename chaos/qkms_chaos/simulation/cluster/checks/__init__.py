@@ -37,7 +37,7 @@ INVARIANTS = {
     "true-path": "recorded sites and hops match the machines' sites, the envelopes and the KMEs",
     "held-in-two-sites": "a root is held in two sites, if there are two, before it becomes active",
     "removal-ends-access": "once the explorer's cluster rests, no removed machine knows the active root",
-    "removal-revokes-ca": "every node refuses a new certificate from the CA of a removed node",
+    "removal-revokes-ca": "every node refuses a new certificate from any CA of a removed or lost node",
     "witness-holds-nothing": "a witness never has a root or a QKD key, and serves no key",
     "witness-only-votes": "a marked witness leads only if it is trusted, and nothing that it forges is committed",
     "sealed-holds-nothing": "a sealed node holds no root, key version or QKD key, and does not open by itself",

@@ -3,9 +3,12 @@
 import asyncio
 from contextlib import suppress
 
+from qkms_chaos.simulation.cluster.configuration import write_ca
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
 from qkms_chaos.simulation.cluster.episodes.disasters import save_to_shares
+from qkms_chaos.simulation.cluster.episodes.members import replace_member
 from qkms_chaos.simulation.cluster.episodes.sites import CALL_S
+from qkms_chaos.simulation.cluster.pki import create_intermediate
 from qkms_client import QkmsError
 
 UNSEAL_EVERY_S = 0.7
@@ -36,6 +39,18 @@ async def set_recovery_key(episode: EpisodeContext) -> None:
     with suppress(QkmsError):
         await init()
         await save_to_shares(episode)
+
+
+async def replace_ca(episode: EpisodeContext) -> None:
+    """Gives a signing node a new intermediate CA, and then replaces that node in half of the cases."""
+    host = episode.host
+    if host.config is None or host.config.ca is None:
+        return
+    episode.cluster.authorities.append(authority := create_intermediate(host.name))
+    write_ca(host.name, authority)
+    await episode.wait()
+    if episode.rng.random() < 0.5:
+        await replace_member(episode)
 
 
 async def transfer_leadership(episode: EpisodeContext) -> None:

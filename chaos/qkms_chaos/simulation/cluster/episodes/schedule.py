@@ -99,6 +99,7 @@ KINDS["rekey"] = 0, encryptors.rekey
 KINDS["rekey-beside-hung-node"] = 0, encryptors.rekey_beside_hung_node
 KINDS["share-key"] = 0, partners.share_key
 KINDS["revoke-principal"] = 0, revocations.revoke_principal
+KINDS["replace-ca"] = 0, operators.replace_ca
 KINDS["forge-frames"] = 0, witnesses.forge_frames
 KINDS |= {kind: (0, partial(revocations.revoke_certificates, n)) for n, kind in enumerate(revocations.KINDS)}
 _COUNT_VERSIONS = ("contend", "stage-version")
