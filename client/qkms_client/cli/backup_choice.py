@@ -2,7 +2,7 @@
 
 import errno
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from pathlib import Path
 
@@ -13,6 +13,7 @@ from qkms.fs.places import has_audit_copies
 from qkms.fs.segment_files import FOLDER
 from qkms.plurals import count_of
 from qkms_client.cli.output import warn
+from qkms_client.formats.backup_file import is_made_before
 from qkms_client.formats.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
 from qkms_client.formats.segments import format_time, reject_broken_link
 
@@ -74,6 +75,15 @@ def choose_each_history(folder: Path, before: datetime | None, branch: str = "")
     if not (paths := [each.reaches[0].backup.path for each in reversed(saved) if each.reaches]):
         raise click.UsageError(f"{folder} has no intact backup with keys; copy it again")
     return paths
+
+
+def list_backups_of(folder: Path, chosen: Sequence[Path], before: datetime | None) -> list[Path]:
+    """Returns every backup of the histories to which the `chosen` ones belong, newest first."""
+    histories = take_inventory(folder, before).histories
+    own = (each for each in histories if each.reaches and each.reaches[0].backup.path in chosen)
+    backups = {each for history in own for each in history.backups if each not in history.damaged}
+    ranked = sorted(backups, key=lambda each: (each.info.revision, each.time), reverse=True)
+    return [each.path for each in ranked if is_made_before(each.info, before)]
 
 
 def describe_rivals(folder: Path, histories: list[StoredHistory]) -> str:

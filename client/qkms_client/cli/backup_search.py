@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 from qkms_client.cli.output import print_lines
 from qkms_client.errors import BackupInvalid, BackupNotAccepted, QkmsError, RecoveryFailed, VersionDestroyed
@@ -12,42 +13,75 @@ from qkms_client.types.restore import RecoveredVersion, VersionRecovery
 MAX_NAMES = 1000
 """The most that a node takes in one call."""
 
-Recover = Callable[[Path, Sequence[str], bool], VersionRecovery]
-"""Recovers what one backup has of these names; with True, as a dry run."""
+
+class Source(NamedTuple):
+    """A backup with its segments. If it is searched for `erased` versions, those end before their erasure."""
+
+    path: Path
+    erased: tuple[str, ...] = ()
+
+
+Recover = Callable[[Source, Sequence[str], bool], VersionRecovery]
+"""Recovers what one source has of these names; with True, as a dry run."""
 
 
 def search_backups(
-    backups: Sequence[Path], names: Sequence[str], recover: Recover, *, dry_run: bool
+    backups: Sequence[Path],
+    names: Sequence[str],
+    recover: Recover,
+    list_all: Callable[[], Sequence[Path]],
+    *,
+    dry_run: bool,
 ) -> VersionRecovery:
     """Checks every backup before it changes anything.
 
-    The first that has a version supplies it, unless another has it as compromised or revoked.
+    The first that has a version supplies it, unless another has it as compromised or revoked. A named version that
+    none has at its end may have been erased. It is then sought in the backups of `list_all`, in that order.
     """
-    found: dict[Path, VersionRecovery] = {}
+    found: dict[Source, VersionRecovery] = {}
     closed: dict[Path, QkmsError] = {}
-    for path in backups:
-        print_lines(f"searching {path}", err=True)
+
+    def search(source: Source) -> bool:
+        """Returns whether the source has any of the names."""
+        if source.erased or len(backups) > 1:
+            print_lines(f"searching {source.path}", err=True)
         try:
-            found[path] = recover(path, names, True)
+            outcome = recover(source, source.erased or names, True)
         except (RecoveryFailed, BackupInvalid) as error:  # it may need other shares, or a passphrase
-            closed[path] = error
+            closed[source.path] = error
+            return False
         except VersionDestroyed as error:
             error.advice = "or name only the other versions, which --replace-destroyed --dry-run lists"
             raise
-    for name in map(key_name, names):
-        held = (each.name for outcome in found.values() for each in outcome.versions)
-        if not any(each == name or each.startswith(f"{name}/versions/") for each in held):
-            missing = BackupNotAccepted(f"no history in the folder has material of {name}")
-            missing.advice = "check the name, or give a time at which it existed (--at)"
-            raise next(iter(closed.values()), missing)
+        if outcome.versions or not source.erased:
+            found[source] = outcome
+        return bool(outcome.versions)
+
+    def list_missing() -> tuple[str, ...]:
+        held = {each.name for outcome in found.values() for each in outcome.versions}
+        held |= {each.partition("/versions/")[0] for each in held}
+        return tuple(name for name in map(key_name, names) if name not in held)
+
+    for path in backups:
+        search(Source(path))
+    if (missing := list_missing()) and all("/versions/" in name for name in missing):
+        for path in list_all():
+            # The segments end at the first erasure, and another version may have been created only after it.
+            while missing and path not in closed and search(Source(path, missing)):
+                missing = list_missing()
+    if missing:
+        name = min(missing, key=lambda each: "/versions/" in each)
+        unknown = BackupNotAccepted(f"no history in the folder has material of {name}")
+        unknown.advice = "check the name. If the key was erased, name each version, as in KEY/versions/1"
+        raise next(iter(closed.values()), unknown)
     withdrawn = _find_withdrawn(found)
-    for path in () if dry_run else found:
-        own = [name for name, (supplier, _) in withdrawn.items() if supplier == path]
+    for source in () if dry_run else found:
+        own = [name for name, (supplier, _) in withdrawn.items() if supplier == source]
         for start in range(0, len(own), MAX_NAMES):
-            recover(path, own[start : start + MAX_NAMES], False)
-    for path, planned in found.items():
+            recover(source, own[start : start + MAX_NAMES], False)
+    for source, planned in found.items():
         if not dry_run and any(each.added and each.name not in withdrawn for each in planned.versions):
-            found[path] = recover(path, names, False)
+            found[source] = recover(source, source.erased or names, False)
     warnings = [f"{path} is not searched: {error.message}; name it to try again" for path, error in closed.items()]
     warnings += dict.fromkeys(warning for outcome in found.values() for warning in outcome.warnings)
     versions = (
@@ -56,12 +90,12 @@ def search_backups(
     return VersionRecovery(tuple(versions), dry_run, tuple(warnings))
 
 
-def _find_withdrawn(planned: Mapping[Path, VersionRecovery]) -> dict[str, tuple[Path, RecoveredVersion]]:
+def _find_withdrawn(planned: Mapping[Source, VersionRecovery]) -> dict[str, tuple[Source, RecoveredVersion]]:
     """Returns the versions that the first backup would bring back with fewer limits than another, and that one."""
-    offers: dict[str, list[tuple[Path, RecoveredVersion]]] = {}
-    for path, outcome in planned.items():
+    offers: dict[str, list[tuple[Source, RecoveredVersion]]] = {}
+    for source, outcome in planned.items():
         for version in (each for each in outcome.versions if each.added):
-            offers.setdefault(version.name, []).append((path, version))
+            offers.setdefault(version.name, []).append((source, version))
     strictest = {
         name: max(each, key=lambda offer: (offer[1].state == "COMPROMISED", offer[1].deactivated))
         for name, each in offers.items()

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import BinaryIO
 
+from cryptography import x509
 from google.protobuf.message import DecodeError
 
 from qkms.branches import Place
@@ -44,6 +45,7 @@ from qkms.redacted import Redacted
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import mapping
 from qkms_client.errors import AnswerNotUnderstood, BackupInvalid, RecoveryFailed
+from qkms_client.formats.backup_signer import explain_doubt
 from qkms_client.types.history import History
 from qkms_client.types.roots import BackupCheck, BackupInfo
 
@@ -56,6 +58,7 @@ class OpenedBackup(Redacted):
 
     Attributes:
         history_start: How its history began. It is None for a first history, and for backups before 0.5.0.
+        doubt: Why nothing proves that a node wrote it. It is empty if its signature or its passphrase does.
         passphrase_truncated: Whether only the first line of a binary or PEM passphrase file protects the backup.
     """
 
@@ -64,6 +67,7 @@ class OpenedBackup(Redacted):
     file_key: bytes
     history_start: History | None
     place: Place
+    doubt: str
     passphrase_truncated: bool = False
 
 
@@ -108,11 +112,23 @@ def is_made_before(info: BackupInfo, time: datetime | None) -> bool:
     return time is None or (info.create_time is not None and info.create_time < time)
 
 
-def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str]) -> OpenedBackup:
-    """Reads the header and decrypts the file key with a passphrase or recovery shares.
+def open_backup(
+    file: BinaryIO,
+    passphrase: bytes | None,
+    shares: Sequence[str],
+    trusted: Sequence[x509.Certificate],
+    signature: bytes | None = None,
+) -> OpenedBackup:
+    """Decrypts the file key with a passphrase or recovery shares, and checks who has signed the backup.
 
-    `passphrase` may be the content of its file.
-    Raises BackupInvalid; RecoveryFailed if the shares do not decrypt this backup.
+    Args:
+        passphrase: It may be the content of its file.
+        trusted: The CAs under which a node must have signed, or `UNCHECKED`.
+        signature: By default, it is read from beside the file.
+
+    Raises:
+        BackupInvalid: The backup is damaged, or the passphrase is wrong.
+        RecoveryFailed: The shares do not decrypt this backup.
     """
     header, before = _header(file)
     candidates: Iterable[bytes | None] = [passphrase]
@@ -130,12 +146,14 @@ def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str])
             file_key = unwrap_file_key(
                 private, header.sealed_file_key, header.cluster_id, header.recovery_set_id, secret
             )
+            info = _info(header)
             return OpenedBackup(
-                _info(header),
+                info,
                 before,
                 file_key,
                 _history_start(header),
                 place_backup(header),
+                "" if header.HasField("passphrase") else explain_doubt(file, info, before, signature, trusted),
                 candidate in truncated,
             )
     raise BackupInvalid("the key does not open this backup: wrong passphrase, or altered header")

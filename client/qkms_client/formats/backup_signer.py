@@ -21,9 +21,10 @@ from qkms.pki.backup_signature import (
     verify_content,
     verify_signer,
 )
-from qkms_client.errors import BackupInvalid
-from qkms_client.formats.backup_file import OpenedBackup
 from qkms_client.types.roots import BackupInfo
+
+UNCHECKED: Sequence[x509.Certificate] = ()
+"""In place of the trusted CAs: no backup to the recovery key counts as verified."""
 
 
 def find_signature(backup: Path) -> Path:
@@ -46,12 +47,16 @@ def verify_signature(
     return verify_signer(signature, trusted, info.node_id, info.create_time) if trusted else ""
 
 
-def require_signature(source: BinaryIO, backup: OpenedBackup, given: bytes | None, ca: bytes) -> None:
-    """Raises BackupInvalid unless a node under the CAs in the PEM text `ca` has signed the backup. Raises OSError.
+def explain_doubt(
+    source: BinaryIO, info: BackupInfo, start: bytes, given: bytes | None, trusted: Sequence[x509.Certificate]
+) -> str:
+    """Says why nothing proves that a node under these CAs has signed a backup; empty if one has. Raises OSError.
 
-    Unless the signature is `given`, it must be beside the file. The check covers the header as it was opened,
-    whose file key authenticates whatever is read later.
+    Unless the signature is `given`, it must be beside the file. The check covers the header `start` as it was
+    opened, whose file key authenticates whatever is read later.
     """
+    if not trusted:
+        return "its signature was not checked"
     name = getattr(source, "name", None)
     try:
         if given is not None:
@@ -59,9 +64,8 @@ def require_signature(source: BinaryIO, backup: OpenedBackup, given: bytes | Non
         elif isinstance(name, str | Path) and lookup.exists(path := find_signature(Path(name))):
             signature = read_signature(path)
         else:
-            raise BackupRejected("it has no .signature file beside it, and `signature` is not given")
-        verify_signature(source, backup.info, signature, x509.load_pem_x509_certificates(ca), backup.before)
+            return "it has no .signature file beside it, and `signature` is not given"
+        verify_signature(source, info, signature, trusted, start)
     except BackupRejected as rejection:
-        error = BackupInvalid(f"nothing proves that a node wrote the backup: {rejection}")
-        error.advice = "use another backup; if your cluster surely wrote this one, pass ignore_signature=True"
-        raise error from None
+        return str(rejection)
+    return ""

@@ -4,15 +4,15 @@ A history is left out only if the restored state contains all of it. So a restor
 nothing, and needs no shares that were replaced long ago.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 from qkms.branches import Branch
 from qkms.fs.places import has_audit_copies
 from qkms_client.errors import BackupInvalid, RecoveryFailed
-from qkms_client.formats.backup_file import OpenedBackup, open_backup
+from qkms_client.formats.backup_file import OpenedBackup
 from qkms_client.formats.inventory import StoredHistory, take_inventory
 from qkms_client.formats.segments import format_time
 from qkms_client.types.enums import HistoryCause
@@ -44,7 +44,8 @@ class Survey:
         has_own_end: Whether the last state of the restored history is restored, or among `ends`.
         losses: What the restored history and its ancestors gave up.
         last_revision: The highest revision in the folders.
-        rival_revision: The highest revision of the branches and histories that went on beside the restored one.
+        rival_revision: The highest revision of the branches and histories that went on beside the restored one,
+            and of those without keys, such as that of a mistaken restore.
     """
 
     covered: list[int] = field(default_factory=list)
@@ -73,8 +74,7 @@ def survey_folders(
     backup: OpenedBackup,
     revision: int,
     branch: Branch | None,
-    passphrase: bytes | None,
-    shares: Sequence[str],
+    open_end: Callable[[BinaryIO], OpenedBackup],
 ) -> Survey:
     """Finds what to compare with a backup that its segments continue up to `revision`. Raises BackupInvalid."""
     survey = Survey([revision])
@@ -90,6 +90,8 @@ def survey_folders(
             survey.rival_revision = max([survey.rival_revision, *(each.revision for each in rivals)])
         survey.warnings += (f"{path} is not compared: {why}" for path, why in inventory.unreadable.items())
     survey.last_revision = max((each.revision for each in histories), default=0)
+    keyless = (each.revision for each in histories if not each.has_keys and each.id != backup.info.history)
+    survey.rival_revision = max([survey.rival_revision, *keyless])
     for start, parent in _list_forks(backup.history_start, histories):
         if not lacks_base(start):
             survey.covered.append(start.base_revision)
@@ -104,7 +106,7 @@ def survey_folders(
             and find_covered(survey.covered, history.id, history.revision) >= history.revision
         ):
             survey.has_own_end |= is_own
-        elif isinstance(end := _open_end(history, is_clone, passphrase, shares), End):
+        elif isinstance(end := _open_end(history, is_clone, open_end), End):
             survey.has_own_end |= is_own and not end.problem
             survey.ends.append(end)
         elif history.has_keys:
@@ -128,9 +130,7 @@ def describe_uncompared(history: StoredHistory, problem: str) -> str:
     )
 
 
-def _open_end(
-    history: StoredHistory, is_clone: bool, passphrase: bytes | None, shares: Sequence[str]
-) -> End | str:
+def _open_end(history: StoredHistory, is_clone: bool, open_end: Callable[[BinaryIO], OpenedBackup]) -> End | str:
     """Returns the problem if no backup opens. If the shares were replaced, an older backup still may."""
     problem = next((f"{each.path}: {why}" for each, why in history.damaged.items()), "")
     intact = (each for each in history.backups if each.info.recovery_set_id and each not in history.damaged)
@@ -138,7 +138,7 @@ def _open_end(
     for stored in (*(each.backup for each in history.reaches), *by_set.values()):
         try:
             with stored.path.open("rb") as file:
-                return End(history, stored.path, open_backup(file, passphrase, shares), is_clone, problem)
+                return End(history, stored.path, open_end(file), is_clone, problem)
         except RecoveryFailed:
             problem = problem or f"it needs shares of recovery set {stored.info.recovery_set_id}"
         except BackupInvalid as error:

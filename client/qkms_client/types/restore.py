@@ -1,9 +1,61 @@
-"""The report of a restore or of its dry run."""
+"""The options of a restore, and the report of it or of its dry run."""
 
+from collections.abc import Callable, Sequence
 from dataclasses import field
 from datetime import datetime, timedelta
+from pathlib import Path
+from typing import TypedDict
 
+from qkms_client.types.arguments import Octets
 from qkms_client.types.frozen import frozen
+
+
+class BackupOptions(TypedDict, total=False):
+    """The keyword arguments that say what opens a backup, and what continues it. Each is optional."""
+
+    passphrase: Octets | None
+    """The backup's passphrase, if it was made with one."""
+    shares: Sequence[str]
+    """Recovery shares, if the backup is encrypted to the recovery key. Anybody can encrypt to that key, so a node
+    under the profile's CA, or under `ca`, must have signed such a backup."""
+    signature: bytes | None
+    """The content of the backup's signature file. By default, it is read from beside the backup."""
+    ca: bytes | None
+    """The certificates of the cluster's earlier CAs, in PEM."""
+    ignore_signature: bool
+    """Uses the backup although nothing proves that a node wrote it."""
+    segments: str | Path | None
+    """The folder of that name beside a scheduled backup, which has the changes since the backup."""
+    branch: str
+    """Says whose segments to take, if the folder's backups have forked. `qkms backup check` shows the ids."""
+    audit: Sequence[str | Path]
+    """Files or folders with the audit log after the backup and its segments, for its withdrawals."""
+    folders: Sequence[str | Path] | None
+    """Backup folders, for the withdrawals and later versions in the last state of each history. By default, these
+    are the folders that contain `segments` and `audit`."""
+    progress: Callable[[str, int, int], object] | None
+    """A function that gets a stage, how much of it is done, and its total."""
+
+
+class RestoreOptions(BackupOptions, total=False):
+    """The keyword arguments of a restore, besides those of `BackupOptions`. Each is optional."""
+
+    audit_until: datetime | None
+    """Restores the state just before this time. Whatever took access away later stays in force, and later versions
+    of its keys come back suspended."""
+    skip_records: Sequence[int]
+    """The numbers of later records that should not stay in force."""
+    renew_tokens: bool
+    """Gives issued tokens that have expired since the backup their TTL again."""
+    accept_differences: bool
+    """Restores although the new nodes' `[access]` allows more than the lost nodes'."""
+    ignore_newer_backups: bool
+    """Gives up the newer changes that the nodes' backup folders may have."""
+    ignore_unreadable_backups: bool
+    """Restores although a node cannot read its backup folder."""
+    revoke_lost_cas: bool | None
+    """Whether to revoke the lost nodes' CAs even if that may lock services out, as with an old file. Such a
+    restore is refused until you choose."""
 
 
 @frozen
@@ -80,6 +132,7 @@ class RestoreReport:
     the restore; empty if it would accept it. `segments`: None if no frame was merged. `later`: the audit records
     from the time `until` on; `later_counts` has the number of those that it omits, by method.
     `differences` says how the cluster's nodes and their settings differ from those of the backup.
+    `later_versions` names the versions that the restored keys got later, which come back suspended.
     """
 
     cluster_id: str
@@ -103,6 +156,7 @@ class RestoreReport:
     later: tuple[LaterRecord, ...] = ()
     later_counts: dict[str, int] = field(default_factory=dict)
     differences: tuple[RestoreDifference, ...] = ()
+    later_versions: tuple[str, ...] = ()
 
 
 @frozen

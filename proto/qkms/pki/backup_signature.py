@@ -135,7 +135,7 @@ def verify_signer(signature: Signature, trusted: Sequence[x509.Certificate], nod
         paths.extend([*path, ca] for ca in above)
     raise BackupRejected(
         "its signer's certificate is not from this CA: it is forged, or was made under another CA. If you have "
-        "replaced the CA, run `qkms backup check --ca` with the new CA's retired.pem or bundle.pem"
+        "replaced the CA, give the new CA's retired.pem or bundle.pem as --ca"
     )
 
 

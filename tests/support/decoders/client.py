@@ -45,6 +45,7 @@ from qkms_client.errors import (
 from qkms_client.flows.audit.queries import audit_filter
 from qkms_client.flows.sessions.authentication import Authenticator
 from qkms_client.formats import audit_export, audit_tail, backup_file, private_keys
+from qkms_client.formats.backup_signer import UNCHECKED
 from qkms_client.profile import Profile, load_profile
 from qkms_client.transport.failures import status
 from qkms_client.transport.identity import credentials
@@ -278,7 +279,7 @@ UNDER_PASSPHRASE = cluster_pb2.BackupHeader(
 
 
 def _verified(raw: bytes) -> object:
-    opened = backup_file.open_backup(io.BytesIO(raw), None, TEXTS)
+    opened = backup_file.open_backup(io.BytesIO(raw), None, TEXTS, UNCHECKED)
     return backup_file.verify(io.BytesIO(raw), opened)
 
 
@@ -452,7 +453,7 @@ DECODERS = (
         # Without the passphrase, because altered parameters may require gigabytes within their bounds.
         "backup file under a passphrase that is not given",
         ("qkms_client.formats.backup_file",),
-        lambda raw: backup_file.open_backup(io.BytesIO(raw), None, ()),
+        lambda raw: backup_file.open_backup(io.BytesIO(raw), None, (), UNCHECKED),
         _backup(UNDER_PASSPHRASE),
         (BackupInvalid, RecoveryFailed),
         refused=True,

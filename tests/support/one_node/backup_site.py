@@ -142,13 +142,16 @@ class BackupSite:
         bundle.write_bytes(b"".join(path.read_bytes() for path in self.home.glob("*/pki/ca.pem")))
         return bundle
 
-    async def run_command(self, node, *words):
-        """Runs `qkms backup` with two shares, in another process, because the node logs to this one's stdout."""
+    def build_command(self, node, *words):
         known = node.profile()
         profile = self.home / "profile.toml"
         fields = {name: str(getattr(known, name)) for name in ("ca", "certificate", "private_key")}
         profile.write_text(tomli_w.dumps(fields | {"endpoints": dict(known.endpoints)}))
-        command = [find_command("qkms"), "--profile", profile, "backup", *map(str, words)]
+        return [find_command("qkms"), "--profile", profile, "backup", *map(str, words)]
+
+    async def run_command(self, node, *words):
+        """Runs `qkms backup` with two shares, in another process, because the node logs to this one's stdout."""
+        command = self.build_command(node, *words)
         typed = "\n".join(self.shares.texts[:2])
         return await asyncio.to_thread(subprocess.run, command, input=typed, capture_output=True, text=True)
 

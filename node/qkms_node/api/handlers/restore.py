@@ -1,6 +1,7 @@
 """The methods of ClusterService that restore a backup, or some of its key versions."""
 
 from collections.abc import Sequence
+from itertools import islice
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.api.caller import Caller
@@ -53,6 +54,11 @@ class RestoreHandlers(Handlers):
             parts_left=restored.parts_left,
             key_count=restored.key_count,
             epochs=restored.epochs,
+            versions_left=restored.versions_left,
+            unrecovered=[
+                pb.RestoreFinding(name=name, text=text)
+                for name, text in islice(restored.unrecovered.items(), MAX_NAMES)
+            ],
         )
 
     @write("backup.restore", "keys.import", "keys.create")

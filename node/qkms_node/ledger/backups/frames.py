@@ -96,8 +96,23 @@ def drop_omitted(state: State) -> None:
     state.forget_events()
 
 
-def merge_frame(state: State, frame: Frame) -> None:
-    """Moves a state that has reached the frame's start, but not its end, to that end. Raises FrameRejected."""
+@dataclass(frozen=True)
+class OpenedFrame:
+    """A frame that continues a state.
+
+    Attributes:
+        rows: By table and key, the last value of each changed row; None if it was deleted.
+        audit: The audit records that the state lacks.
+    """
+
+    end: Position
+    header: SnapshotHeader
+    rows: _Rows
+    audit: list[bytes]
+
+
+def open_frame(state: State, frame: Frame) -> OpenedFrame:
+    """Decodes a frame for a state that has reached its start, but not its end. Raises FrameRejected."""
     position = read_position(state)
     if not position.reaches(frame.start) or position[:2] >= frame.end[:2]:
         raise FrameRejected("it does not continue the changes before it")
@@ -108,9 +123,16 @@ def merge_frame(state: State, frame: Frame) -> None:
         content.audit
     ):
         raise FrameRejected("it belongs to another branch of the ledger")
-    for name, records in rows.items():
+    return OpenedFrame(frame.end, header, rows, content.audit[max(0, len(content.audit) - new_lines) :])
+
+
+def merge_frame(state: State, frame: Frame | OpenedFrame) -> None:
+    """Moves a state to the end of a frame that continues it. Raises FrameRejected."""
+    frame = frame if isinstance(frame, OpenedFrame) else open_frame(state, frame)
+    header = frame.header
+    for name, records in frame.rows.items():
         _merge_rows(state, name, records)
-    state.audit.extend(content.audit[max(0, len(content.audit) - new_lines) :])
+    state.audit.extend(frame.audit)
     while len(state.audit) > header.audit_lines:
         state.audit.popleft()
     for name in (*SCALARS, "time_ms"):

@@ -23,9 +23,11 @@ from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
 from qkms_node.ledger.keys.widening import OF_KMIP, list_widened, read_settings
 from qkms_node.ledger.roots.exposure import find_exposed_epoch, get_exposure, is_recorded
+from qkms_node.ledger.roots.records import Task
 from qkms_node.ledger.sessions.records import SessionState
 from qkms_node.ledger.state import State
 from qkms_node.service.restore.lost_nodes import LOST_NODE
+from qkms_node.service.restore.replay.findings import Check
 from qkms_node.service.restore.replay.keys import describe_setting
 from qkms_node.service.restore.replay.narrowing import narrow_policy, narrow_role
 
@@ -43,6 +45,7 @@ class Withdrawal(NamedTuple):
         ban: For a deny, the role and the policy.
         settings: For a setting of a key, its name and its value in the other state.
         update_ms: For a narrowed role or policy, the time of its last change.
+        task: For a withdrawal that cannot be lifted, how the status finds out whether it was repeated.
     """
 
     method: str
@@ -54,6 +57,7 @@ class Withdrawal(NamedTuple):
     ban: tuple[RoleRecord, PolicyRecord] | None = None
     settings: Mapping[str, Any] = {}
     update_ms: int = 0
+    task: Check | None = None
 
 
 class _Fork(NamedTuple):
@@ -107,7 +111,10 @@ def _compare_compromises(own: State, other: State) -> Iterator[Withdrawal]:
             if key_id and is_same and version.wrapped and not version.compromise_ms:
                 resource = f"keys/{key_id}/versions/{mark.version}"
                 detail = {"reason": mark.reason}
-                yield Withdrawal("compromise_version", resource, "compromised", mark.compromise_ms, detail=detail)
+                found = Withdrawal(
+                    "compromise_version", resource, "compromised", mark.compromise_ms, detail=detail
+                )
+                yield found._replace(task=(Task.COMPROMISE, key_id, mark.version))
 
 
 def _compare_credentials(own: State, other: State, fork: _Fork) -> Iterator[Withdrawal]:
@@ -118,16 +125,27 @@ def _compare_credentials(own: State, other: State, fork: _Fork) -> Iterator[With
         known = own.revocations.get(name)
         if revoked.reason != LOST_NODE and (known is None or covers_more(revoked.selector, known.selector)):
             resource = format_name(revoked.selector)
-            yield Withdrawal("revoke_certificates", resource, "revoked", revoked.revoke_ms, revoked.revoked_by)
+            found = Withdrawal("revoke_certificates", resource, "revoked", revoked.revoke_ms, revoked.revoked_by)
+            yield found._replace(task=(Task.REVOKE_CERTIFICATES, name, 0))
     lasting = (name for name, each in own.tokens.items() if should_remain(each.create_ms, each.expire_ms))
     vanished = {name: own.tokens[name] for name in lasting if name not in other.tokens}
     for name, token in vanished.items():
         ends_with_certificate = token.is_login and token.certificate and find_revocation(other, token.certificate)
         if token.parent not in vanished and not ends_with_certificate:
-            yield Withdrawal("revoke_token", f"tokens/{name}", f"taken from {token.principal}")
+            yield Withdrawal(
+                "revoke_token",
+                f"tokens/{name}",
+                f"taken from {token.principal}",
+                task=(Task.REVOKE_CREDENTIAL, name, 0),
+            )
     for name, grant in own.grants.items():
         if name not in other.grants and should_remain(grant.create_ms, grant.expire_ms):
-            yield Withdrawal("revoke_grant", f"grants/{name}", f"taken from {grant.grantee}")
+            yield Withdrawal(
+                "revoke_grant",
+                f"grants/{name}",
+                f"taken from {grant.grantee}",
+                task=(Task.REVOKE_CREDENTIAL, name, 0),
+            )
     for name, session in own.sessions.items():
         is_closed = name not in other.sessions or other.sessions[name].state is SessionState.CLOSED
         is_open_here = session.state not in (SessionState.CLOSED, SessionState.EXPIRED)

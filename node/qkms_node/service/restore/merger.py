@@ -6,7 +6,14 @@ from qkms.errors import BackupRejected
 from qkms.fs.segment_files import decode_position
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
-from qkms_node.ledger.backups.frames import Frame, FrameRejected, drop_omitted, merge_frame
+from qkms_node.ledger.backups.frames import (
+    Frame,
+    FrameRejected,
+    OpenedFrame,
+    drop_omitted,
+    merge_frame,
+    open_frame,
+)
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import SnapshotHeader
 from qkms_node.service.restore.upload import Upload, read_header
@@ -19,6 +26,8 @@ class Merger:
         state: The backup's ledger, with the frames merged so far.
         frames: The number of those frames.
         rejection: Why the last frame was not merged. The rest of its segment is then ignored.
+        spanning: The frame that spans the time to restore to. It is not merged.
+        is_before_erasure: Whether the last frame was not merged because it erases a version that the caller wants.
     """
 
     def __init__(self, upload: Upload, state: State) -> None:
@@ -26,6 +35,9 @@ class Merger:
         self.state = state
         self.frames = 0
         self.rejection = ""
+        self.spanning: OpenedFrame | None = None
+        self.is_before_erasure = False
+        self._first = pb.SegmentPart()
         self._cipher: FrameCipher | None = None
         self._pending = bytearray()
         state.command_number = upload.header.position.number
@@ -34,6 +46,7 @@ class Merger:
         """Merges the frames that a part completes. `file_key` belongs to the part's preamble, if it has one."""
         try:
             if part.preamble:
+                self._first = part
                 self._begin(part.preamble, file_key)
             if self._cipher is not None:
                 self._pending += part.data
@@ -61,11 +74,24 @@ class Merger:
             if len(pending) < head.size:
                 return
             content = cipher.decrypt(bytes(pending[: head.size]))
-            merge_frame(self.state, Frame(head.start, head.end, head.time_ms, content))
             del pending[: head.size]
-            if not self.frames:
-                drop_omitted(self.state)
-            self.frames += 1
+            self._take(open_frame(self.state, Frame(head.start, head.end, head.time_ms, content)))
+
+    def _take(self, frame: OpenedFrame) -> None:
+        if self._first.spans_until:
+            self.spanning = frame
+            return
+        kept = set(self._first.kept_versions)
+        for (key_id, number), version in frame.rows.get("versions", {}).items() if kept else ():
+            old = self.state.versions.get((key_id, number))
+            is_erased = old is not None and old.wrapped and not (version and version.wrapped)
+            if is_erased and f"keys/{key_id}/versions/{number}" in kept:
+                self.is_before_erasure = True
+                raise FrameRejected(f"it erases keys/{key_id}/versions/{number}")
+        merge_frame(self.state, frame)
+        if not self.frames:
+            drop_omitted(self.state)
+        self.frames += 1
 
 
 def find_position(header: pb.BackupHeader, ledger: SnapshotHeader) -> Position:

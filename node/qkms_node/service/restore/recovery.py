@@ -38,8 +38,8 @@ from qkms_node.service.ledger.capacity import Capacity
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.restore.gate import RestoreGate
-from qkms_node.service.restore.preparation import OpenedLedger, Preparation
-from qkms_node.service.restore.upload import rejected
+from qkms_node.service.restore.preparation import Preparation
+from qkms_node.service.restore.upload import OpenedLedger, rejected
 from qkms_node.service.root_store.roots import RootStore
 
 ENTRY_BYTES = 128 * 1024
@@ -108,11 +108,16 @@ class VersionRecovery:
                 if error.code != "ROOT_NOT_READY":
                     self._preparation.release(restore_id)
                 raise
-            for part in () if dry_run else (part for draft in drafts for part in _split(draft)):
-                await self._materials.submit(partial(self._wrap, source, part))
+            for draft in () if dry_run else drafts:
+                await self.add(source, draft)
             self._preparation.release(restore_id)
             self._last = request, results
             return results
+
+    async def add(self, source: OpenedLedger, draft: RecoverVersions) -> None:
+        """Adds versions that are under the roots of `source`. The caller has authorized that. Raises QkmsError."""
+        for part in _split(draft):
+            await self._materials.submit(partial(self._wrap, source, part))
 
     def _authorize(self, principal: str, wanted: Wanted) -> None:
         with self._store.view() as state:
@@ -174,7 +179,7 @@ def _select(
 ) -> RecoverVersions:
     """Returns the versions as the backup has them, with the compromises and revocations that it lacks."""
     backup = source.state
-    advice = "choose another backup, or a time at which it existed (--at)"
+    advice = "check the name, or give the backup folder and a version's number, as in KEY/versions/1"
     if key_id not in backup.keys or key_id in INTERNAL:
         raise rejected(f"the backup has no keys/{key_id}; {advice}")
     held = _list_held(backup, key_id)

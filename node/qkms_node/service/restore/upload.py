@@ -1,6 +1,7 @@
 """Decrypts a backup as its parts arrive. The caller has wrapped the file key for this node."""
 
 import hashlib
+from dataclasses import dataclass
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -14,11 +15,30 @@ from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
 from qkms_node.keys.hierarchy.root import commitment
 from qkms_node.keys.secret import RootSecret
+from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import SnapshotHeader
+from qkms_node.service.restore.replay.records import Mutation
 from qkms_node.service.root_store.roots import RootId, RootStore
 from qkms_qkd.unreadable import UNREADABLE
 
 _roots = msgspec.msgpack.Decoder(dict[int, bytes])
+
+
+@dataclass(frozen=True)
+class OpenedLedger:
+    """A backup that was opened to recover single versions from it.
+
+    Attributes:
+        state: The backup's ledger, brought forward by its segments.
+        roots: The backup's roots, by epoch.
+        records: The later audit records, and the withdrawals found in the folder's other states.
+        of_clones: The withdrawals that only a clone of the cluster has made.
+    """
+
+    state: State
+    roots: dict[int, RootSecret]
+    records: list[Mutation]
+    of_clones: list[Mutation]
 
 
 class Upload:
@@ -52,6 +72,11 @@ class Upload:
         """What the backup's active root contributes to the keys of its segments."""
         self.rows: list[bytes] = []
         """The chunks of its ledger that have arrived, and were not taken yet."""
+
+    @property
+    def roots_by_epoch(self) -> dict[int, RootSecret]:
+        """The backup's roots; none after a dry run has dropped them."""
+        return {epoch: root for (epoch, _), root in (self.roots or {}).items()}
 
     def unwrap_key(self, wrapped: bytes) -> bytes:
         """Unwraps the file key of the backup or a segment. Raises QkmsError BACKUP_REJECTED, SEALED."""

@@ -49,7 +49,11 @@ def require_refusals(config, cause):
     assert cause in refusal.value.message
     assert "it is unknown" in refusal.value.message
     restore(config, ignore_newer_backups=True)
-    assert newest_change.read_last_revision(config, config.backup.dir) == newest_change.UNKNOWN_REVISION
+    restore(config, ignore_unreadable_backups=True)
+    with pytest.raises(Refusal) as refusal:
+        restore(config, {"node-2": 8}, ignore_unreadable_backups=True)
+    assert "node-2 has later changes" in refusal.value.message
+    assert newest_change.read_last_revisions(config, config.backup.dir) == {config.cluster.id: -1}
 
 
 @pytest.mark.parametrize("content", ["no folder", "nothing", "damaged files"])
@@ -103,6 +107,19 @@ def test_a_revision_that_the_audit_log_lacks_is_a_change(config):
     write_folder(config, ["create_key", "anchor_audit", "anchor_audit"], unrecorded=1)
     assert "lacks the newest" in explain_newer_backups(config, None, 2)
     assert explain_newer_backups(config, None, 3) == ""
+
+
+def test_the_other_nodes_folders_count_under_another_cluster_name_too(config):
+    write_folder(config, ["create_key"] * 8, cluster="lost")
+    found = newest_change.read_last_revisions(config, config.backup.dir)
+    assert found == {config.cluster.id: 0, "lost": 8}
+    settings = SettingsRecord("", (), "", folder_revision=0, other_revisions=(("lost", 8),))
+    new = Deployment({}, {"node-2": settings}, SimpleNamespace(witnesses=set()))
+    with pytest.raises(Refusal) as refusal:
+        require_no_loss(
+            replace(config, backup=None), new, pb.RestoreReport(cluster_id="lost", revision=7), pb.RestoreOptions()
+        )
+    assert "node-2 has later changes" in refusal.value.message
 
 
 def test_an_unreadable_file_hides_no_newer_change(config):

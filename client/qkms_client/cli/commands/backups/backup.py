@@ -22,6 +22,7 @@ from qkms_client.cli.output_files import Outputs, replace_file
 from qkms_client.cli.secret_route import pin_with_qkd
 from qkms_client.formats.backup_file import START_BYTES, open_backup, read_info
 from qkms_client.formats.backup_file import verify as verify_file
+from qkms_client.formats.backup_signer import UNCHECKED
 from qkms_client.types.roots import BackupInfo
 
 
@@ -130,7 +131,7 @@ def verify(settings: Settings, file: str, passphrase_file: str | None, share_fil
     needs neither.
     """
     with open_seekable(file) as source:
-        opened = open_backup(source, *read_backup_secret(source, passphrase_file, share_files))
+        opened = open_backup(source, *read_backup_secret(source, passphrase_file, share_files), UNCHECKED)
         check = verify_file(source, opened)
     if opened.passphrase_truncated:
         warn(

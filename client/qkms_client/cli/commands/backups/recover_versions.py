@@ -11,14 +11,22 @@ from qkms.cli.parameters import STREAM, DiskPath
 from qkms.cli.times import TimeType
 from qkms.fs import lookup
 from qkms_client.cli import options, secrets
-from qkms_client.cli.backup_choice import branch_option, choose_each_history, find_audit_copy, find_segments
+from qkms_client.cli.backup_choice import (
+    branch_option,
+    choose_each_history,
+    find_audit_copy,
+    find_segments,
+    list_backups_of,
+)
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret, read_secrets_of
-from qkms_client.cli.backup_search import search_backups
+from qkms_client.cli.backup_search import Source, search_backups
 from qkms_client.cli.commands.backups.restore import (
     STEP_S,
     build_progress,
+    ca_option,
     check_signature,
     list_folders,
+    load_trusted,
     signature_option,
 )
 from qkms_client.cli.options import Settings
@@ -42,6 +50,7 @@ from qkms_client.types.restore import VersionRecovery
     help="The audit log after the backup, for later compromises; may be repeated. Default: `audit` beside FILE.",
 )
 @click.option("--no-audit", is_flag=True, help="Take no compromises from `audit` or later states beside FILE.")
+@ca_option
 @signature_option
 @branch_option
 @click.option("--node", help="Recover through this node, in your site. Default: the profile's first.")
@@ -57,6 +66,7 @@ def recover(
     dry_run: bool,
     audit: tuple[Path, ...],
     no_audit: bool,
+    ca_file: Path | None,
     ignore_signature: bool,
     branch: str,
     node: str | None,
@@ -66,13 +76,13 @@ def recover(
     """Bring key versions from FILE, or a backup folder, into the running cluster.
 
     Undoes a destruction without an outage, and saves the keys of a second history. KEY stands for all its
-    versions. In a folder, it searches every history. They come back SUSPENDED, or COMPROMISED if they were marked
-    so. Only a KMIP object can become active again. A missing key comes back disabled. Nothing else changes.
+    versions. In a folder, it searches every history, and for an erased KEY/versions/N every backup. Versions come
+    back SUSPENDED, or COMPROMISED if they were marked so. Only a KMIP object can become active again. A missing
+    key comes back disabled. Nothing else changes.
 
     \b
     Examples:
-      qkms backup recover /mnt/backups payments/versions/1 \\
-        --at 2026-12-26T09:30:00Z --replace-destroyed
+      qkms backup recover /mnt/backups payments/versions/1 --replace-destroyed
       qkms backup recover other-side.backup payments letters --dry-run
     """
     if no_audit and audit:
@@ -89,11 +99,12 @@ def recover(
     with open_seekable(file) as source, settings.client() as client:
         if not is_made_before(info := read_info(source), at):
             raise click.UsageError(f"{file} has changes from after --at; name an older backup")
+        trusted, ca = load_trusted(settings, ca_file)
         if not ignore_signature:
-            check_signature(settings, file, info, dry_run=dry_run)
+            check_signature(trusted, file, info, dry_run=dry_run)
             for path in backups[1:]:
                 with open_seekable(str(path)) as other:
-                    check_signature(settings, str(path), read_info(other), dry_run=dry_run)
+                    check_signature(trusted, str(path), read_info(other), dry_run=dry_run)
         if len(backups) == 1:
             passphrase, shares = read_backup_secret(source, passphrase_file, share_files, has_others=bool(folders))
         else:
@@ -103,6 +114,7 @@ def recover(
             node=choose_recipient(client, node, "the backup's roots", settings.timeout),
             passphrase=passphrase,
             shares=shares,
+            ca=ca,
             segments=segments,
             folders=folders,
             branch=branch,
@@ -114,14 +126,18 @@ def recover(
             timeout=settings.timeout or STEP_S,
         )
 
-        def search(path: Path, wanted: Sequence[str], is_dry_run: bool) -> VersionRecovery:
-            with open_seekable(str(path)) as each:
-                return recover_from(each, names=wanted, skip_missing=True, dry_run=is_dry_run)
+        def search(place: Source, wanted: Sequence[str], is_dry_run: bool) -> VersionRecovery:
+            with open_seekable(str(place.path)) as each:
+                early = bool(place.erased)
+                return recover_from(
+                    each, names=wanted, skip_missing=True, dry_run=is_dry_run, before_erasure=early
+                )
 
-        if len(backups) == 1:
-            outcome = recover_from(source, names=names, dry_run=dry_run)
+        if is_folder:
+            older = partial(list_backups_of, Path(file).parent, backups, at)
+            outcome = search_backups(backups, names, search, older, dry_run=dry_run)
         else:
-            outcome = search_backups(backups, names, search, dry_run=dry_run)
+            outcome = recover_from(source, names=names, dry_run=dry_run, before_erasure=len(names) == 1)
     if settings.json:
         print_json(outcome)
     else:

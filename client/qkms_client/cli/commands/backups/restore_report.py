@@ -1,4 +1,4 @@
-"""Formats the report of a restore."""
+"""Shows the report of a restore."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
@@ -6,10 +6,34 @@ from datetime import UTC, datetime
 from qkms.cli.times import format_for_stdout
 from qkms.durations import describe_duration
 from qkms.plurals import count_of
+from qkms_client.cli.output import print_lines, warn
 from qkms_client.types.restore import LaterRecord, RestoreDifference, RestoreFinding, RestoreReport
+from qkms_client.types.roots import RestoreResult
 
 _ORDER = ("keys", "policies", "roles", "tenants", "issuers", "grants", "tokens", "revocations")
 _STATES = ("PRE_ACTIVATION", "ACTIVE", "DEACTIVATED", "SUSPENDED", "COMPROMISED", "DESTROY_SCHEDULED", "DESTROYED")
+
+
+def show_outcome(
+    outcome: RestoreReport | RestoreResult, shown: RestoreReport | None = None, *, is_quiet: bool = False
+) -> None:
+    """Prints a verdict and the report, or only its warnings if it `is_quiet`.
+
+    If the operator has just been `shown` the same restore's report, this repeats only what is left to do.
+    """
+    report = outcome if isinstance(outcome, RestoreReport) else outcome.report
+    if isinstance(outcome, RestoreResult):
+        keys = count_of(outcome.key_count, "key")
+        verdict = f"{keys} restored through {outcome.node_id}; see qkms status for the root"
+    elif outcome.refusal:
+        verdict = f"dry run: this cluster would refuse the restore: {outcome.refusal_code}: {outcome.refusal}"
+    else:
+        verdict = "dry run: this cluster would accept the restore; nothing has changed"
+    if not is_quiet:
+        print_lines(verdict, *((_describe_tasks if shown else describe_report)(report) if report else ()))
+    for warning in report.warnings if report else ():
+        if shown is None or warning not in shown.warnings:
+            warn(warning)
 
 
 def describe_report(report: RestoreReport) -> Iterator[str]:
@@ -48,12 +72,19 @@ def describe_report(report: RestoreReport) -> Iterator[str]:
     ]
     yield from _describe_findings("Applied with the restore", [*report.applied, *sorted(rotations, key=str)])
     yield from _describe_findings("Lost", report.lost)
-    yield from _describe_findings("To do by hand", report.unapplied)
+    yield from _describe_tasks(report)
     kept, undone = ([each for each in report.later if each.kept is is_kept] for is_kept in (True, False))
     yield from _describe_records("Later records that stay in effect, unless --skip-record names them", kept)
     yield from _describe_records("Later records that are undone", undone)
     if report.later_counts:
         yield from ("", f"Other later records, all undone: {_format_counts(report.later_counts, ())}")
+
+
+def _describe_tasks(report: RestoreReport) -> Iterator[str]:
+    if report.later_versions:
+        yield from ("", "Later versions, which come back suspended (qkms keys enable KEY VERSION enables one):")
+    yield from (f"  {name}" for name in report.later_versions)
+    yield from _describe_findings("To do by hand", report.unapplied)
 
 
 def _describe_differences(heading: str, differences: Sequence[RestoreDifference]) -> Iterator[str]:

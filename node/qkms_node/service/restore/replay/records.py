@@ -47,6 +47,14 @@ class Mutation(msgspec.Struct, frozen=True):
 _decoder = msgspec.json.Decoder(Mutation)
 
 
+def decode_record(line: bytes) -> Mutation:
+    """Raises AuditBroken."""
+    try:
+        return _decoder.decode(line)
+    except UNREADABLE:
+        raise AuditBroken(number_of(line), "is not a record of a mutation") from None
+
+
 class Tail:
     """Verifies the audit records that follow `start`, the head of a backup's chain.
 
@@ -73,10 +81,7 @@ class Tail:
                     raise AuditBroken(number, "is not the backup's: this is the log of another cluster or history")
                 continue
             head = follow(self.head, line)
-            try:
-                record = _decoder.decode(line)
-            except UNREADABLE:
-                raise AuditBroken(number, "is not a record of a mutation") from None
+            record = decode_record(line)
             self.head = head
             self.end_ms = record.time_ms
             if self._is_kept(record.method):

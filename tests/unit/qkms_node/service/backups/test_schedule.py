@@ -19,6 +19,7 @@ from qkms.fs.parts import parse_part
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import AuditChain
 from qkms_client.formats.backup_file import open_backup, read_info, verify
+from qkms_client.formats.backup_signer import UNCHECKED
 from qkms_node.ledger.commands import MarkBranch
 from qkms_node.service.backups import folder, schedule
 
@@ -48,7 +49,7 @@ async def test_backups_begin_with_the_recovery_key_and_are_audited(site):
         [record] = [each async for each in kms.query_audit(AuditChain.MUTATIONS, method="report_backup")]
         assert record.principal.endswith("/node/node-1")
     with made.open("rb") as file:
-        assert verify(file, open_backup(file, None, site.shares.texts[:2])).info.key_count == 1
+        assert verify(file, open_backup(file, None, site.shares.texts[:2], UNCHECKED)).info.key_count == 1
     assert {path.stat().st_mode & 0o777 for path in (made, locate_signature(made))} == {0o600}
 
 

@@ -22,6 +22,7 @@ from qkms_node.keys.hierarchy.version import check_value
 from qkms_node.keys.origin import unwrap_hmac_key
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.store.snapshot import restore, snapshot
+from qkms_node.service.ledger import proposer
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -190,6 +191,21 @@ async def test_versions_of_an_old_backup_are_recognized_and_come_back_salted(tmp
         assert not is_confirmed(node, "orders", 1, secret(1))
         await node.admin.enable_version("orders", 1)
         assert await node.transit("hmac/orders", input=text(b"data"), key_version=1) == old.facts["mac"]
+
+
+async def test_a_restore_salts_an_old_backup_before_it_writes_to_a_disk(node, tmp_path, monkeypatch):
+    entries = []
+    encode = proposer.encode_command
+    monkeypatch.setattr(proposer, "encode_command", lambda each: entries.append(encode(each)) or entries[-1])
+    old = unpack("unsalted_backup", tmp_path / "old")
+    unsalted = restore(old.ledger).versions["orders", 1].check_value
+    await node.admin.restore_backup(
+        io.BytesIO(old.facts["backup"]), "node-1", passphrase=old.facts["passphrase"], revoke_lost_cas=False
+    )
+    written = b"".join(entries)
+    assert read(node, lambda state: state.versions["orders", 1].check_value) in written
+    assert unsalted not in written
+    assert await node.transit("hmac/orders", input=text(b"data"), key_version=1) == old.facts["mac"]
 
 
 async def test_damaged_version_holds_up_no_other(tmp_path):

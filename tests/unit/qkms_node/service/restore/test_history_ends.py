@@ -14,6 +14,7 @@ from pathlib import Path
 
 import click
 import pytest
+from cryptography import x509
 
 from basics.eventually import eventually
 from ledgers.ledger_world import request
@@ -25,7 +26,7 @@ from qkms_client.cli.backup_choice import choose_backup
 from qkms_client.cli.commands.backups import backup_check, folder_report
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.formats.backup_file import open_backup
-from qkms_client.formats.backup_signer import require_signature
+from qkms_client.formats.backup_signer import UNCHECKED, explain_doubt
 from qkms_client.formats.inventory import take_inventory
 from qkms_node.config.sections import LimitsSection
 from qkms_node.ledger import commands as c
@@ -255,7 +256,7 @@ async def test_a_backup_without_a_signature_under_the_profiles_ca_is_refused(sit
         )
         with pytest.raises(errors.KeyNotFound):
             await kms.get_key("sound")
-        assert (await site.run_command(node, "restore", site.folder, "--ignore-signature")).returncode == 0
+        assert (await site.run_command(node, "restore", site.folder, "--ca", site.collect_cas())).returncode == 0
         assert (await kms.get_key("sound")).primary_version == 1
 
 
@@ -294,9 +295,10 @@ async def test_the_sdk_takes_a_backup_for_shares_only_with_a_signature_under_the
                 await call(stream)
             with pytest.raises(errors.BackupInvalid, match="that of another file"):
                 await call(stream, signature=locate_signature(second).read_bytes())
-        swapped = open_backup(io.BytesIO(second.read_bytes()), None, shares)
-        with first.open("rb") as file, pytest.raises(errors.BackupInvalid, match="damaged or altered"):
-            require_signature(file, swapped, None, kms.profile.read_ca())
+        swapped = open_backup(io.BytesIO(second.read_bytes()), None, shares, UNCHECKED)
+        trusted = x509.load_pem_x509_certificates(kms.profile.read_ca())
+        with first.open("rb") as file:
+            assert "damaged or altered" in explain_doubt(file, swapped.info, swapped.before, None, trusted)
     async with local_node(site.home / "new") as node, AsyncClient(node.profile()) as kms:
         with second.open("rb") as file:
             with pytest.raises(errors.BackupInvalid, match="is not from this CA") as refused:

@@ -22,6 +22,7 @@ from qkms_chaos.canary import search_tree
 from qkms_client import AsyncClient
 from qkms_client import errors as e
 from qkms_client.formats.backup_file import join_share_texts, open_backup, read_info, verify
+from qkms_client.formats.backup_signer import UNCHECKED
 from qkms_client.types import EpochState, NodeStatus
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import SealSection
@@ -178,7 +179,9 @@ async def test_a_backup_restores_into_a_new_cluster_and_not_into_another(
         {"passphrase": PASSPHRASE} if by_passphrase else {"shares": shares, "ignore_signature": True}
     )
 
-    check = verify(io.BytesIO(file), open_backup(io.BytesIO(file), key.get("passphrase"), key.get("shares", ())))
+    check = verify(
+        io.BytesIO(file), open_backup(io.BytesIO(file), key.get("passphrase"), key.get("shares", ()), UNCHECKED)
+    )
     assert (check.info.key_count, check.size, check.info.cluster_id) == (21, len(file), "test")
     assert check.records > 5
     with pytest.raises(e.ClusterNotEmpty):
@@ -219,7 +222,7 @@ async def test_shares_open_no_backup_that_evades_the_signature_by_naming_no_reco
     wrapped = wrap_file_key(join_share_texts(shares).private.public, bytes(32), "test", "")
     forged = preamble(pb.BackupHeader(cluster_id="test", sealed_file_key=wrapped).SerializeToString())
     with pytest.raises(e.BackupInvalid, match="neither a passphrase nor a recovery set"):
-        open_backup(io.BytesIO(forged), None, shares)
+        open_backup(io.BytesIO(forged), None, shares, UNCHECKED)
 
 
 async def test_damaged_backups_and_wrong_keys_are_refused_offline_and_by_the_node(
@@ -232,12 +235,12 @@ async def test_damaged_backups_and_wrong_keys_are_refused_offline_and_by_the_nod
     file = await saved(kms, PASSPHRASE)
     assert read_info(io.BytesIO(file)).key_count == 1
     with pytest.raises(e.BackupInvalid, match="wrong passphrase"):
-        open_backup(io.BytesIO(file), b"wrong", ())
+        open_backup(io.BytesIO(file), b"wrong", (), UNCHECKED)
     with pytest.raises(e.BackupInvalid, match="none was given"):
-        open_backup(io.BytesIO(file), None, ())
+        open_backup(io.BytesIO(file), None, (), UNCHECKED)
     with pytest.raises(e.BackupInvalid, match="not a qkms backup"):
         read_info(io.BytesIO(b"something else"))
-    opened = open_backup(io.BytesIO(file), PASSPHRASE, ())
+    opened = open_backup(io.BytesIO(file), PASSPHRASE, (), UNCHECKED)
     for damaged in (file[:-1], file + b"x", file[:-20] + bytes(20)):
         with pytest.raises(e.BackupInvalid, match="does not verify"):
             verify(io.BytesIO(damaged), opened)
@@ -274,7 +277,7 @@ async def test_parts_of_a_restore_may_be_repeated_but_not_left_out(
     _, kms = source
     await kms.create_key("payments")
     file = await saved(kms, PASSPHRASE)
-    opened = open_backup(io.BytesIO(file), PASSPHRASE, ())
+    opened = open_backup(io.BytesIO(file), PASSPHRASE, (), UNCHECKED)
     async with local_node(tmp_path / "target") as target, target.channel() as channel:
         stub = cluster_pb2_grpc.ClusterServiceStub(channel)
         known = await stub.GetRecovery(pb.GetRecoveryRequest())
