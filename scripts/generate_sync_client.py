@@ -15,7 +15,7 @@ CLIENT = Path(__file__).resolve().parent.parent / "client" / "qkms_client"
 GENERATED = (
     *("access", "audit", "batch", "cluster", "crypto", "files", "keys", "leasing", "lifecycle"),
     *("approvals", "members", "roots", "sessions", "signing", "sites", "issuers", "tenants", "tokens", "watch"),
-    *("certificates", "logins", "restore", "usage"),
+    *("certificates", "logins", "restore", "usage", "many_keys"),
 )
 REPLACED = (
     ("qkms_client.aio.", "qkms_client.sync."),
@@ -24,6 +24,7 @@ REPLACED = (
     ("async with ", "with "),
     ("await ", ""),
     ("Awaitable[T]", "T"),
+    ("Coroutine[Any, Any, KeyResult]", "KeyResult"),
     ("anext(", "next("),
     ("aclosing", "closing"),
     ("StopAsyncIteration", "StopIteration"),

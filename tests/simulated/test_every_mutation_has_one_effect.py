@@ -117,11 +117,13 @@ async def change_keys(send):
     await send("BeginRotation", name="keys/tokens")
 
     await send("CreateKey", key_id="empty", algorithm="AES_256_GCM", skip_initial_version=True)
+    await send("EraseKey", name="keys/empty")
+    await send("RestoreKey", name="keys/empty")
     await send("DeleteKey", name="keys/empty")
 
 
 async def change_permissions(send):
-    rules = [{"effect": "ALLOW", "actions": ["crypto.*"]}]
+    rules = [{"effect": "ALLOW", "actions": ["crypto.*"], "keys": ["*"]}]
     policy = "policies/use"
     await send("CreatePolicy", policy_id="use", rules=rules)
     await send("UpdatePolicy", name=policy, rules=rules, description="changed")

@@ -36,7 +36,14 @@ def _killed_leader(rng: random.Random, seconds: float) -> FaultPlan:
     while at < seconds - 6.0:
         steps += [Step(round(at, 2), Kill(LEADER)), Step(round(at + rng.uniform(0.5, 2.0), 2), Revive())]
         at += rng.uniform(5.0, 7.0)
-    return FaultPlan(steps, Load(rotate=60))
+    return FaultPlan(steps, Load(rotate=60, selected=24))
+
+
+def _once_per_round(run: FaultedRun) -> Finding:
+    rounds = run.selection_rounds
+    wrong = {key: count for key, count in run.selection_rotations.items() if count != rounds}
+    breaches = [f"{key} was rotated {count} times by {rounds} request ids" for key, count in wrong.items()]
+    return Finding(breaches, {"rotations of the selection": rounds})
 
 
 def _kill_all(rng: random.Random, seconds: float) -> FaultPlan:
@@ -135,8 +142,10 @@ def _mixed(rng: random.Random, seconds: float) -> FaultPlan:
 SCENARIOS = {
     "leader-killed-mid-rotation": Scenario(
         "When the leader dies during rotations, each rotation takes effect once or not at all, and its caller "
-        "learns which, or that the outcome is unknown.",
+        "learns which, or that the outcome is unknown. An interrupted rotation of many keys is finished by "
+        "repeating it, and rotates none twice.",
         _killed_leader,
+        _once_per_round,
         seconds=25.0,
     ),
     "kill-all-restart": Scenario(

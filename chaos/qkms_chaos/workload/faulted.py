@@ -18,6 +18,7 @@ from qkms_chaos.workload.clients import create_keys, read_final_state, run_clien
 from qkms_chaos.workload.event_loop import run_and_drain
 from qkms_chaos.workload.load import Load
 from qkms_chaos.workload.records import RootStep, find_unsettled_epochs, read_records, root_steps
+from qkms_chaos.workload.selection import SelectionRotator
 from qkms_chaos.workload.watching import Watcher, begin_all, finish_all
 from qkms_client import load_profile
 from qkms_client.types import Grade, NodeStatus
@@ -45,6 +46,9 @@ class FaultedRun:
     """The highest term before the load."""
     disagreement: str = ""
     """The reason why the healed nodes did not reach the same state; empty if they did."""
+    selection_rounds: int = 0
+    selection_rotations: dict[str, int] = field(default_factory=dict)
+    """How often each key of `Load.selected` was rotated in those rounds."""
     root_samples: list[RootSample] = field(default_factory=list)
     """What the schedule's steps AwaitRoot and AwaitRefusal saw."""
     root_steps: list[RootStep] = field(default_factory=list)
@@ -74,6 +78,7 @@ def run_faulted(
     run = FaultedRun()
     profile = replace(load_profile(world.cluster.layout.service_profile("payments")), pin_endpoints=True)
     run_and_drain(create_keys(profile, load, recorder))
+    rotator = SelectionRotator(profile, load.selected, load.seed) if load.selected else None
     watchers = watchers_of(profile, load, recorder)
     lost_before = _routes_lost(world) if follow_root else 0
     run.first_term = max(status.term for status in world.observer.statuses().values())
@@ -89,11 +94,15 @@ def run_faulted(
 
     faults = threading.Thread(target=disturb, name="nemesis", daemon=True)
     faults.start()
+    if rotator is not None:
+        rotator.start()
     try:
         run_and_drain(run_clients(profile, load, watchers, recorder, seconds, faults.is_alive))
     finally:
         nemesis.stop()
         faults.join()
+        if rotator is not None:
+            rotator.stop()
     if failure:
         raise failure[0]
     nemesis.heal()
@@ -102,6 +111,8 @@ def run_faulted(
     with world_of(world.cluster) as now:
         run.disagreement = now.observer.disagreement(HEAL_TIMEOUT_S)
         run.agreed = time.monotonic()
+        if rotator is not None and not run.disagreement:
+            run.selection_rounds, run.selection_rotations = rotator.finish()
         if follow_root:
             _follow_the_root(now, run)
             run.routes_lost = _routes_lost(world) - lost_before

@@ -30,6 +30,8 @@ class Load:
     """Weight of rotations; the other operations together have a weight of 81."""
     staged: tuple[str, ...] = ()
     """Those of `keys` for which a dedicated client stages versions."""
+    selected: int = 0
+    """The number of further keys, which a dedicated client rotates as a selection."""
     watchers: int = 1
     seed: int = 1
     max_staleness: timedelta = MAX_STALENESS

@@ -17,6 +17,7 @@ from qkms_client.aio.keys import AsyncKeyCalls
 from qkms_client.aio.leasing import AsyncLeaseCalls
 from qkms_client.aio.lifecycle import AsyncLifecycleCalls
 from qkms_client.aio.logins import AsyncLoginCalls
+from qkms_client.aio.many_keys import AsyncManyKeysCalls
 from qkms_client.aio.members import AsyncMemberCalls
 from qkms_client.aio.restore import AsyncRestoreCalls
 from qkms_client.aio.roots import AsyncRootCalls
@@ -32,6 +33,7 @@ from qkms_client.types.arguments import checked_calls
 
 @checked_calls
 class AsyncClient(
+    AsyncManyKeysCalls,
     AsyncKeyCalls,
     AsyncLifecycleCalls,
     AsyncLeaseCalls,

@@ -27,7 +27,7 @@ UNKNOWN = 5
 UNTRUSTED = 6
 """A ciphertext, signature, MAC, session peer or audit chain failed verification. Do not use it."""
 SOME_FAILED = 7
-"""Some items of a batch failed; their output lines say which and why. The others succeeded."""
+"""Some items of a batch, or keys of a selection, failed. The output says which and why."""
 NOT_WRITTEN = 8
 """The result could not be written; the cluster has not changed."""
 DONE_UNSEEN = 9
@@ -48,7 +48,7 @@ EXIT_CODES = {
     4: "temporarily unavailable; nothing changed, run the command again later",
     5: "outcome unknown; run the command again with the --request-id shown",
     6: "a ciphertext, signature, MAC, session peer or audit chain failed verification; do not use it",
-    7: "some items of a --batch failed, their output lines say why; the others succeeded",
+    7: "some items of a --batch, or keys of a selection, failed; the output says which and why",
     8: "the result could not be written; nothing changed, fix the output and run the command again",
     9: "the change took effect, but its result was not shown; run the command again with the --request-id shown",
     10: "status --check: the cluster works, but there are warnings",

@@ -52,6 +52,9 @@ def of_key(client: AsyncClient, key: Key, versions: Sequence[KeyVersion]) -> lis
     """What can be done to a whole key."""
     if key.state is KeyState.DELETED:
         return []
+    if key.erase_time:
+        effect = "The key is not erased. It stays disabled, and its versions are as they were."
+        return [Change("Restore", [effect], partial(client.restore_key, key))]
     if key.state is KeyState.DISABLED:
         outage = explain_outage(replace(key, state=KeyState.ENABLED), find_primary(key, versions))
         effects = [
@@ -116,6 +119,8 @@ def of_version(
     client: AsyncClient, key: Key, versions: Sequence[KeyVersion], version: KeyVersion, nodes: Iterable[NodeStatus]
 ) -> list[Change]:
     """What can be done to one of a key's versions. The `nodes` tell the grace period."""
+    if key.erase_time:
+        return []
     match version.state:
         case VersionState.PRE_ACTIVATION:
             return _of_staged(client, key, versions, version)

@@ -49,6 +49,8 @@ def name_state(version: KeyVersion) -> str:
 
 def name_key_state(key: Key, primary: KeyVersion | None) -> str:
     """Returns a key's state, with that of its primary version if an enabled key cannot use it."""
+    if key.erase_time:
+        return "to be erased"
     state = keys.describe_state(key).lower().replace("_", " ")
     if state not in ("enabled", "active"):
         return state
@@ -78,6 +80,8 @@ def explain_outage(key: Key, primary: KeyVersion | None) -> str:
     work = find_purpose(key).work
     if key.state is KeyState.DELETED:
         return ""
+    if key.erase_time:
+        return f"The key will be erased at {key.erase_time:%Y-%m-%d %H:%M} UTC, and every call that uses it fails."
     if key.state is KeyState.DISABLED:
         return "The key is disabled, so every call that uses it fails."
     if not key.primary_version:

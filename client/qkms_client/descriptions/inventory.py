@@ -54,6 +54,7 @@ COLUMNS: dict[str, Callable[[Key], object]] = {
     "primary grade": lambda key: key.primary_grade or None,
     "min decrypt": lambda key: key.min_decrypt_version or None,
     "min encrypt": lambda key: key.min_encrypt_version or None,
+    "to be erased": lambda key: key.erase_time,
 }
 """How each column is read from a key. Scripts rely on the order, so a new column goes at the end."""
 

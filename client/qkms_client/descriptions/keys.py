@@ -57,6 +57,7 @@ def list_facts(key: Key) -> Facts:
         "algorithm": key.algorithm,
         "quantum-safe": (key.primary_grade or key.quantum_safe is False) and name_quantum_safety(key),
         "state": describe_state(key),
+        "to be erased": key.erase_time,
         "KMIP state": key.kmip and key.state is KeyState.DISABLED and key.kmip.state.name,
         "primary version": key.primary_version or "none",
         "primary since": key.primary_time,

@@ -18,6 +18,7 @@ from qkms_client.sync.keys import KeyCalls
 from qkms_client.sync.leasing import LeaseCalls
 from qkms_client.sync.lifecycle import LifecycleCalls
 from qkms_client.sync.logins import LoginCalls
+from qkms_client.sync.many_keys import ManyKeysCalls
 from qkms_client.sync.members import MemberCalls
 from qkms_client.sync.restore import RestoreCalls
 from qkms_client.sync.roots import RootCalls
@@ -32,6 +33,7 @@ from qkms_client.types.arguments import checked_calls
 
 @checked_calls
 class Client(
+    ManyKeysCalls,
     KeyCalls,
     LifecycleCalls,
     LeaseCalls,

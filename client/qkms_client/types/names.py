@@ -1,6 +1,6 @@
 """Converts short forms of resource names to full names."""
 
-from uuid import UUID
+from uuid import UUID, uuid5
 
 from qkms_client.types.arguments import plain_text
 from qkms_client.types.keys import Key, KeyVersion
@@ -48,3 +48,8 @@ def request_id(value: str | UUID) -> str:
         return str(UUID(str(plain_text(value))))
     except ValueError:
         raise ValueError(f"{value!r} is not a request_id: it must be a UUID") from None
+
+
+def derive_request_id(whole: str, part: str) -> str:
+    """Returns the request id of one part of a task, which is the same whenever the task is repeated."""
+    return str(uuid5(UUID(whole), part))

@@ -59,6 +59,8 @@ keys import k --parameters PARAMETERS --in k.wrapped
 !keys create signer --algorithm ED25519 --lead-time 1d
 keys rotate signer --gradual
 !keys create empty --no-version
+keys erase empty
+keys restore empty
 keys delete empty
 policy create p --allow keys.get --allow keys.list --key a --key b
 policy update p --allow keys.list --key '*' --yes
@@ -159,7 +161,8 @@ def list_calls(kms, is_first):
     yield "create_key", "signer", {"algorithm": "ED25519", "lead_time": 24 * HOUR}
     yield "begin_rotation", "signer", {}
     yield "create_key", "empty", {"skip_initial_version": True}
-    yield "delete_key", "empty", {}
+    for method in ("erase_key", "erase_key", "restore_key", "delete_key"):
+        yield method, "empty", {}
 
     rules = {Rule({"crypto.encrypt", "crypto.decrypt"}, NAMES - {name}, context_keys=NAMES) for name in NAMES}
     claims = {"sub": NAMES}

@@ -93,7 +93,7 @@ def test_filters_select_by_tenant_label_and_age_of_the_primary_version(kms, qkms
 def test_an_unknown_age_does_not_count_as_young(kms, name):
     of_old_node = replace(kms.create_key(name), primary_time=None)
     with pytest.raises(errors.UpgradeRequired):
-        Selection.of("", DAY, (), breaks_rules=False).matches(of_old_node)
+        Selection.of("", DAY, (), breaks_rules=False, overdue=False).matches(of_old_node)
 
 
 def test_csv_and_a_pipe_have_every_column(kms, qkms, name):

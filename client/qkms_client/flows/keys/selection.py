@@ -7,7 +7,10 @@ from typing import Self
 
 from qkms.key_ids import tenant_of
 from qkms_client.errors import UpgradeRequired
-from qkms_client.types import Key
+from qkms_client.types import Key, KeyRotation, KeyState
+
+OVERDUE = timedelta(minutes=10)
+"""As for the finding `rotation-overdue`."""
 
 
 @dataclass(frozen=True)
@@ -18,12 +21,21 @@ class Selection:
     primary_before: datetime | None
     without_labels: tuple[str, ...]
     breaks_rules: bool
+    overdue: bool
 
     @classmethod
-    def of(cls, tenant: str, older_than: timedelta | None, without: Iterable[str], *, breaks_rules: bool) -> Self:
+    def of(
+        cls,
+        tenant: str,
+        older_than: timedelta | None,
+        without: Iterable[str],
+        *,
+        breaks_rules: bool,
+        overdue: bool,
+    ) -> Self:
         """Takes the arguments of `list_keys`, and counts the age from now."""
         before = None if older_than is None else datetime.now(UTC) - older_than
-        return cls(tenant.removeprefix("tenants/"), before, tuple(without), breaks_rules)
+        return cls(tenant.removeprefix("tenants/"), before, tuple(without), breaks_rules, overdue)
 
     def matches(self, key: Key) -> bool:
         """Whether the key meets the conditions. Raises UpgradeRequired if its node does not tell its age."""
@@ -31,9 +43,17 @@ class Selection:
             return False
         if self.without_labels and all(key.labels.get(name, "").strip() for name in self.without_labels):
             return False
-        if self.breaks_rules and not key.broken_rules:
+        if (self.breaks_rules and not key.broken_rules) or (self.overdue and not is_overdue(key)):
             return False
         return self.primary_before is None or _is_older(key, self.primary_before)
+
+
+def is_overdue(key: Key) -> bool:
+    """Whether the automatic rotation of an enabled key, or a step of it, has waited for longer than OVERDUE."""
+    if key.state is not KeyState.ENABLED or (key.protection and key.protection.rotation is KeyRotation.FIXED):
+        return False
+    due = key.rotation_due_time or key.next_rotation_time
+    return due is not None and due < datetime.now(UTC) - OVERDUE
 
 
 def _is_older(key: Key, time: datetime) -> bool:

@@ -22,7 +22,7 @@ from qkms_node.api.repeats import Repeats, list_primaries
 from qkms_node.api.turns import SMALL_BYTES
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
-from qkms_node.ledger.commands import Outcome
+from qkms_node.ledger.commands import EraseKey, Outcome
 from qkms_node.ledger.keys.versions import SAME_GRACE
 from qkms_node.service.keys.lifecycle import KeyFacts, Keys
 from qkms_node.service.keys.watch import Watch
@@ -131,6 +131,23 @@ class KeyHandlers(Handlers):
             header=self._headers.make(), key=convert_key(self._keys, outcome), replayed=outcome.replayed
         )
 
+    @write("keys.delete")
+    async def EraseKey(self, caller: Caller, request: pb.EraseKeyRequest) -> pb.EraseKeyResponse:
+        identity = mutation_request(caller.principal, request)
+        key_id = fields.key_name("name", request.name)
+        command = EraseKey(identity, key_id, self._read_grace(request), request.HasField("grace"))
+        outcome = await self._keys.erase(command)
+        return pb.EraseKeyResponse(
+            header=self._headers.make(), key=convert_key(self._keys, outcome), replayed=outcome.replayed
+        )
+
+    @write("keys.restore")
+    async def RestoreKey(self, caller: Caller, request: pb.RestoreKeyRequest) -> pb.RestoreKeyResponse:
+        outcome = await self._switch(caller, "keys.restore", request)
+        return pb.RestoreKeyResponse(
+            header=self._headers.make(), key=convert_key(self._keys, outcome), replayed=outcome.replayed
+        )
+
     @write("keys.rotate")
     async def RotateKey(self, caller: Caller, request: pb.RotateKeyRequest) -> pb.RotateKeyResponse:
         key_id = fields.key_name("name", request.name)
@@ -205,14 +222,11 @@ class KeyHandlers(Handlers):
     @write("keys.destroy")
     async def DestroyVersion(self, caller: Caller, request: pb.DestroyVersionRequest) -> pb.DestroyVersionResponse:
         key_id, number = fields.version_name("name", request.name)
-        grace_ms = self._limits.default_destroy_grace_ms
-        if request.HasField("grace"):
-            grace_ms = fields.milliseconds("grace", request.grace, 0, MAX_GRACE_MS)
         outcome = await self._keys.destroy(
             mutation_request(caller.principal, request),
             key_id,
             number,
-            grace_ms,
+            self._read_grace(request),
             is_grace_chosen=request.HasField("grace"),
         )
         return pb.DestroyVersionResponse(
@@ -240,6 +254,11 @@ class KeyHandlers(Handlers):
                 self._memory.add(principal, -held)
             del body
 
+    def _read_grace(self, request: pb.DestroyVersionRequest | pb.EraseKeyRequest) -> int:
+        if request.HasField("grace"):
+            return fields.milliseconds("grace", request.grace, 0, MAX_GRACE_MS)
+        return self._limits.default_destroy_grace_ms
+
     async def _change(
         self,
         caller: Caller,
@@ -251,7 +270,10 @@ class KeyHandlers(Handlers):
         return key_id, await self._keys.change(action, identity, key_id, number)
 
     async def _switch(
-        self, caller: Caller, action: str, request: pb.DisableKeyRequest | pb.EnableKeyRequest
+        self,
+        caller: Caller,
+        action: str,
+        request: pb.DisableKeyRequest | pb.EnableKeyRequest | pb.RestoreKeyRequest,
     ) -> Outcome:
         key_id = fields.key_name("name", request.name)
         return await self._keys.switch(action, mutation_request(caller.principal, request), key_id)

@@ -215,6 +215,7 @@ def _revive(state: State, command: RecoverVersions, primary: int) -> KeyRecord:
         staged_automatically=UNSET,
         step_ms=UNSET,
         own_minimum=UNSET,
+        purge_ms=UNSET,
     )
 
 

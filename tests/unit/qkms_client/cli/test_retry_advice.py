@@ -35,6 +35,7 @@ CASES = {
     "keys enable": ("keys create K; keys disable K", "K"),
     "keys destroy": ("keys create K; keys rotate K", "K 1"),
     "keys restore": ("keys create K; keys rotate K; keys destroy K 1", "K 1"),
+    "keys erase": ("keys create K", "K"),
     "keys stage": ("keys create K", "K"),
     "keys validate": ("keys create K; keys stage K", "K 2"),
     "keys activate": ("keys create K --max-staleness 0; keys stage K; keys validate K 2", "K 2"),
@@ -70,6 +71,7 @@ CASES = {
 NOT_HERE = {
     *("cluster promote", "cluster remove", "cluster transfer", "cluster add"),
     *("cert revoke", "grant revoke", "token revoke", "keys import", "sites link", "sites unlink"),
+    "keys retire",  # only for a selection: test_many_keys.py
 }
 
 

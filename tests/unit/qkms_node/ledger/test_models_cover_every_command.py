@@ -3,6 +3,7 @@
 from ledger_models.access import AccessInAnyOrder
 from ledger_models.backups import BackupsInAnyOrder
 from ledger_models.certificates import CertificatesInAnyOrder
+from ledger_models.erasures import ErasuresInAnyOrder
 from ledger_models.exposures import ExposuresInAnyOrder
 from ledger_models.histories import HistoriesInAnyOrder
 from ledger_models.imports import ImportsInAnyOrder
@@ -24,6 +25,7 @@ from qkms_node.ledger.commands import COMMANDS
 MACHINES = (
     AccessInAnyOrder,
     BackupsInAnyOrder,
+    ErasuresInAnyOrder,
     ExposuresInAnyOrder,
     HistoriesInAnyOrder,
     CertificatesInAnyOrder,

@@ -1,5 +1,7 @@
 """`qkms keys` with the commands of all its modules."""
 
+from qkms_client.cli.commands.keys.changes import CHANGES
+from qkms_client.cli.commands.keys.erase import erase
 from qkms_client.cli.commands.keys.import_export import IMPORT_EXPORT
 from qkms_client.cli.commands.keys.lifecycle import LIFECYCLE
 from qkms_client.cli.commands.keys.manage import keys
@@ -8,5 +10,5 @@ from qkms_client.cli.commands.keys.usage import usage
 
 __all__ = ["keys"]
 
-for command in (*LIFECYCLE, *IMPORT_EXPORT, retire, usage):
+for command in (*CHANGES, *LIFECYCLE, *IMPORT_EXPORT, erase, retire, usage):
     keys.add_command(command)

@@ -1,8 +1,6 @@
-"""`qkms keys update`, `delete`, `stage`, `validate`, `activate`, `abort`, `compromise`: the lifecycle of keys."""
+"""`qkms keys delete`, `stage`, `validate`, `activate`, `abort`, `compromise`: the lifecycle of keys."""
 
-from contextlib import suppress
 from pathlib import Path
-from typing import Any
 from uuid import UUID
 
 import click
@@ -10,14 +8,9 @@ import click
 from qkms.fs import lookup
 from qkms.fs.bounded import read_file
 from qkms_client.cli import options
-from qkms_client.cli.commands.keys.settings import arguments, review_settings, update_options
-from qkms_client.cli.commands.keys.tables import show_changed_key, show_key, show_versions
-from qkms_client.cli.commands.keys.usage import warn_about_callers
+from qkms_client.cli.commands.keys.tables import show_key, show_versions
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
-from qkms_client.cli.periods import confirm_period
-from qkms_client.cli.widening.review import report_replay
-from qkms_client.errors import QkmsError
 
 _version = click.argument("version", type=click.IntRange(1))
 _reason = click.option("--reason", default="", help="Reason to store with the version; up to 256 characters.")
@@ -42,46 +35,12 @@ def _read_ticket(given: str | None) -> str | None:
 @click.command()
 @click.argument("key")
 @click.option("--etag", default="", help="Refuse if the key's current etag is a different one.")
-@update_options
-@options.request_id
-@options.common
-def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
-    """Change the given settings of a key.
-
-    A value that relaxes a restriction, drops labels, or rotates a signing key at once is shown first, and needs a
-    confirmation or --yes.
-
-    \b
-    Examples:
-      qkms keys update payments --rotation-period 90d --deletion-protection
-      qkms keys update payments --add-label owner=billing
-    """
-    wanted = arguments(given)
-    confirm_period(given["rotation_period"], yes=yes)
-    with settings.client() as client:
-        review_settings(client.get_key, key, wanted, yes=yes)
-        if least := wanted.get("min_decrypt_version"):
-            with suppress(QkmsError):  # the update reports it
-                before = client.get_key(key)
-                if (first := before.min_decrypt_version or 1) < least <= before.primary_version:
-                    warn_about_callers(client, key, least - 1, first=first)
-        try:
-            changed = client.update_key(key, etag=etag, request_id=request_id, **wanted)
-        except ValueError as error:
-            raise click.UsageError(str(error)) from error
-        show_changed_key(settings, client, changed)
-    report_replay(changed.name, changed.replayed)
-
-
-@click.command()
-@click.argument("key")
-@click.option("--etag", default="", help="Refuse if the key's current etag is a different one.")
 @options.request_id
 @options.common
 def delete(settings: Settings, key: str, etag: str, request_id: UUID | None) -> None:
     """Delete a key whose versions are all destroyed.
 
-    Its name cannot be used again.
+    Its name cannot be used again. `erase` also destroys the versions.
     """
     with settings.client() as client:
         show_key(settings, client.delete_key(key, etag=etag, request_id=request_id))
@@ -234,7 +193,6 @@ def compromise(settings: Settings, key: str, version: int, reason: str, request_
 
 
 LIFECYCLE = (
-    update,
     delete,
     stage,
     validate,

@@ -146,7 +146,7 @@ SETTINGS = (
     Setting(
         "labels",
         _label("Label of the key; may be repeated."),
-        _label("Replace all labels; may be repeated."),
+        _label("With KEY, replace all its labels. Without KEY, select the keys with this label. May be repeated."),
         lambda given: pairs(given, "--label") or None,
     ),
     Setting(
@@ -193,7 +193,8 @@ SETTINGS = (
         "rotation_period",
         options.rotation_period,
         partial(
-            options.rotation_period, accepted="dropped labels, a relaxed restriction, or a risky --rotation-period"
+            options.rotation_period,
+            accepted="a selection, dropped labels, a relaxed restriction, or a risky --rotation-period",
         ),
         _to_timedelta,
     ),

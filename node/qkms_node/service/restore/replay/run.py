@@ -8,6 +8,7 @@ from qkms_node.ledger.facts import Restore
 from qkms_node.ledger.state import Refusal, State
 from qkms_node.service.restore.replay.access import AccessReplay
 from qkms_node.service.restore.replay.credentials import CredentialReplay
+from qkms_node.service.restore.replay.erasures import ErasureReplay
 from qkms_node.service.restore.replay.findings import Finding, Findings
 from qkms_node.service.restore.replay.issuers import IssuerReplay
 from qkms_node.service.restore.replay.keys import KeyReplay
@@ -22,7 +23,7 @@ WITHOUT_EFFECT = select_methods(Restore.IGNORED, Restore.LISTED) | {
 }
 """The methods that mean nothing for a restored cluster. One that is neither here nor replayed is reported."""
 TENANT_METHODS = frozenset({"create_tenant", "update_tenant", "delete_tenant"})
-SUBJECTS = (KeyReplay, MountReplay, AccessReplay, IssuerReplay, CredentialReplay)
+SUBJECTS = (KeyReplay, ErasureReplay, MountReplay, AccessReplay, IssuerReplay, CredentialReplay)
 
 
 def is_relevant(method: str) -> bool:
@@ -34,6 +35,7 @@ def replay(state: State, records: Iterable[Mutation], now_ms: int) -> Findings:
     """Changes `state`, but not its revision and time, which say where the backup ends. Raises AuditBroken."""
     subjects = (
         KeyReplay(state, now_ms),
+        ErasureReplay(state),
         MountReplay(state),
         AccessReplay(state),
         IssuerReplay(state, now_ms),

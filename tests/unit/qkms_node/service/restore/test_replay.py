@@ -305,11 +305,12 @@ discard_key enable_key enable_mount enable_version evict_access_token expire_acc
 expose_roots import_key import_version purge purge_key recover_key reject_version remove_recovery renew_token
 restore_version revoke_certificates revoke_grant revoke_token rotate_key set_certificate_chain set_recovery
 stage_partner_version stage_version trim_key tune_mount update_issuer update_key update_policy update_role
+erase_key finish_erasure restore_key
 """
 
 
 def test_the_replay_learns_no_new_command():
     """Segments restore the rows of a new command. Only one whose omission would break a guarantee is added."""
-    assert sorted(method for subject in SUBJECTS for method in subject.METHODS) == FROZEN.split()
+    assert sorted(method for subject in SUBJECTS for method in subject.METHODS) == sorted(FROZEN.split())
     findings = replay(State(), [Mutation(1, 1, "alice", "a_new_command", "keys/a")], 1)
     assert [each.text for each in findings.unapplied] == ["a_new_command by alice: this release cannot replay it"]

@@ -1,0 +1,68 @@
+"""Lists the keys of a selection, and keeps the account of a run that changes them."""
+
+from dataclasses import dataclass, field
+
+from qkms.approvals import SETTING
+from qkms_client import errors as e
+from qkms_client.flows.keys.lifecycle import key_filter, key_page
+from qkms_client.flows.keys.selection import is_overdue
+from qkms_client.transport.calls.call import SharedState
+from qkms_client.transport.flow import Flow
+from qkms_client.types import Key
+from qkms_client.types.selection import KeyResult, KeySelection, SelectionResult
+
+PAGE_SIZE = 500
+IN_FLIGHT = 8
+"""The keys that are changed at once. They share the cluster's syncs, and leave a node's slots to other callers."""
+
+_OUTAGES = (e.Unavailable, e.NoQuorum, e.NotCommitted, e.OutcomeUnknown, e.DeadlineExceeded, e.RootNotReady)
+
+
+def select_page(
+    shared: SharedState, selection: KeySelection, token: str, timeout: float | None
+) -> Flow[tuple[list[Key], str | None]]:
+    """Returns the selected keys of one page, and the token of the next page, or None after the last."""
+    passing = key_filter(selection.labels, None, selection.prefix or "", None)
+    keys, token = yield from key_page(shared, token, PAGE_SIZE, None, timeout, passing)
+    return [key for key in keys if _is_selected(selection, key)], token or None
+
+
+def _is_selected(selection: KeySelection, key: Key) -> bool:
+    is_among = selection.among is None or key.key_id in selection.among
+    return is_among and key.erase_time is None and (not selection.overdue or is_overdue(key))
+
+
+@dataclass
+class Run:
+    """The results of a run so far.
+
+    Attributes:
+        stopped_by: The error after which no further key is tried. That is a missing approval, or an outage, in
+            which every key would wait for its time limit.
+    """
+
+    request_id: str
+    stopped_by: e.QkmsError | None = None
+    _done: int = 0
+    _failures: dict[str, e.QkmsError] = field(default_factory=dict)
+    _outages_in_a_row: int = 0
+
+    def add(self, result: KeyResult) -> None:
+        """Counts the result of one key."""
+        error = result.error
+        self._outages_in_a_row = self._outages_in_a_row + 1 if isinstance(error, _OUTAGES) else 0
+        if error is None:
+            self._done += 1
+            return
+        self._failures[result.key.key_id] = error.with_traceback(None)
+        if error.metadata.get("rule") == SETTING or self._outages_in_a_row > IN_FLIGHT:
+            self.stopped_by = self.stopped_by or error
+
+    def finish(self) -> SelectionResult:
+        """Returns the result, or raises the error that has stopped the run."""
+        if self.stopped_by is not None:
+            self.stopped_by.request_id = self.request_id
+            raise self.stopped_by
+        if not self._done and not self._failures:
+            raise e.KeyNotFound("no key that you may list matches the selection")
+        return SelectionResult(self.request_id, self._done, self._failures)
