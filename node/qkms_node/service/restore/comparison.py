@@ -199,11 +199,15 @@ def _compare_key(own: State, other: State, key: KeyRecord, fork: _Fork) -> Itera
     theirs = next((each for each in _list_keys(other, key.key_id) if each.create_ms == key.create_ms), None)
     if theirs is not None and theirs.revision <= fork.revision:
         return
-    if not key.delete_ms and (theirs.delete_ms if theirs else key.create_ms <= fork.time_ms):
+    # A discarded key has a `purge_ms` too, but another id.
+    is_erased = theirs is not None and theirs.purge_ms and theirs.key_id == key.key_id and not key.purge_ms
+    if is_erased:
+        yield Withdrawal("erase_key", name, "erased")
+    elif not key.delete_ms and (theirs.delete_ms if theirs else key.create_ms <= fork.time_ms):
         yield Withdrawal("delete_key", name, "deleted")
     if theirs is None:
         return
-    if theirs.disabled and not key.disabled:
+    if theirs.disabled and not (key.disabled or is_erased):
         yield Withdrawal("disable_key", name, "disabled")
     for setting in list_widened(theirs, key):
         if setting == "exportable":  # only KMIP's `extractable` turns it off

@@ -4,15 +4,17 @@ import pytest
 
 from ledger_models.erasures import KEY, ErasuresInAnyOrder
 from ledger_models.recoveries import recovery
-from ledgers.audit_replay import begin, catch_up, save
+from ledgers.audit_replay import begin, catch_up, go_back, save
 from ledgers.ledger_machine import FEW_AND_MANY, run
 from ledgers.ledger_world import HOUR_MS, new, request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.erasure import as_scheduled
 from qkms_node.ledger.keys.records import TransitRecord
 from qkms_node.ledger.store.snapshot import restore, snapshot
+from qkms_node.service.restore.replay.keys import UNKNOWN_GRACE_MS
 
 GRACE_MS = 60_000
+sources = pytest.mark.parametrize("lines", [None, ()], ids=["audit log", "last state"])
 
 
 @pytest.fixture
@@ -85,3 +87,35 @@ def test_a_restore_replays_each_step(world):
     assert KEY in restored.tombstones
     assert not restored.versions
     assert [each.text for each in findings.applied] == ["erased"]
+
+
+@sources
+@pytest.mark.parametrize("is_finished", [False, True])
+def test_going_back_keeps_an_erasure_with_time_to_cancel_it(world, lines, is_finished):
+    backup = save(world)
+    erase(world)
+    if is_finished:
+        wait_for_erasure(world)
+    key = go_back(backup, world, lines=lines).state.keys[KEY]
+    assert key.disabled
+    assert key.purge_ms >= backup.time_ms + UNKNOWN_GRACE_MS
+
+
+@sources
+def test_going_back_does_not_erase_a_key_whose_erasure_was_cancelled(world, lines):
+    backup = save(world)
+    erase(world)
+    world.do(c.RestoreKey(request(), KEY))
+    key = go_back(backup, world, lines=lines).state.keys[KEY]
+    assert key.disabled
+    assert not key.purge_ms
+
+
+@sources
+def test_an_intruders_erasure_can_be_skipped(world, lines):
+    backup = save(world)
+    erase(world)
+    wait_for_erasure(world)
+    kept = [each.record.n for each in go_back(backup, world, lines=lines).later if each.is_kept]
+    assert len(kept) == 1
+    assert go_back(backup, world, lines=lines, skipped=kept).state.keys[KEY] == backup.keys[KEY]
