@@ -72,8 +72,8 @@ class Engine:
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
         self._trust_check_s = 0.0
-        pem = member.tls.certificate.read_bytes() + member.tls.ca.read_bytes()
-        self._chain = Chain(tuple(split_certificates(pem)), inf)
+        root, *_ = split_certificates(member.tls.ca.read_bytes())
+        self._chain = Chain((*split_certificates(member.tls.certificate.read_bytes()), root), inf)
         self._busy_until = 0.0
         self._worker_free_s = 0.0
         self._alive = False
