@@ -53,7 +53,7 @@ from qkms_client.transport.flow import Callback, Event, Flow, OpenStream, Pause,
 from qkms_client.transport.methods import method_of
 from qkms_client.types import SealStatus
 from qkms_client.types.arguments import Octets
-from qkms_client.types.roots import RecoveryInfo, RecoveryShares
+from qkms_client.types.roots import OldRecoverySets, RecoveryInfo, RecoveryShares
 
 log = logging.getLogger(__name__)
 
@@ -83,12 +83,21 @@ def unseal(shared: SharedState, node: str, secret: bytes, timeout: float | None)
     return decode.seal_status(response.seal)
 
 
-def get_recovery(shared: SharedState, node: str | None, timeout: float | None) -> Flow[RecoveryInfo]:
+def get_recovery(
+    shared: SharedState, node: str | None, timeout: float | None, *, with_old_sets: bool = False
+) -> Flow[RecoveryInfo]:
     """GetRecovery, without the ciphertext."""
     response = yield from _fetch_current_recovery(shared, node, timeout)
     known = response.recovery
     epochs = tuple(root.epoch for root in response.roots)
-    return RecoveryInfo(known.set_id, known.threshold, known.share_count, mapping.time(known.create_time), epochs)
+    old_sets = None
+    if with_old_sets and known.set_id:
+        request = pb.GetRecoveryRequest(with_old_sets=True)
+        asked = response.header.node_id
+        found = yield from call(shared, request, pb.GetRecoveryResponse, timeout=timeout, only=asked)
+        old_sets = mapping.record(OldRecoverySets, found.old_sets) if found.HasField("old_sets") else None
+    create_time = mapping.time(known.create_time)
+    return RecoveryInfo(known.set_id, known.threshold, known.share_count, create_time, epochs, old_sets)
 
 
 @dataclass
