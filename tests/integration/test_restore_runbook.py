@@ -68,22 +68,20 @@ def start_vault(cluster, cleanup):
 
 
 def replace_nodes(cluster, backups):
-    """Starts new nodes as the runbook says, and returns its last commands: the dry run and the restore."""
+    """Starts new nodes as the runbook says, and returns its last command, as a dry run and as it is."""
     shell = cluster.shell
     home = cluster.folder
     shutil.copy(home / "example/node-1/node.toml", home / "example")
     for node in NODES:
         shutil.rmtree(home / "example" / node)
     runbook = "".join(read_blocks(PAGE, "Restore a cluster"))
-    pack, unpack, init, copy, install, dry_run, restore = split_commands(
-        runbook.replace("/mnt/backups", str(backups))
-    )
+    pack, unpack, init, copy, install, restore = split_commands(runbook.replace("/mnt/backups", str(backups)))
     shell.run(f"{by_hand(pack)}\n{unpack}\n{init}")
     assert "scp -r example/node-$n " in copy
     for node in NODES:
         shutil.copytree(home / "example" / node, home / f"machine-{node}" / node)
         shell.run(by_hand(install, f"{node}/node.toml"), f"machine-{node}")
-    return dry_run, restore
+    return f"{restore} --dry-run", restore
 
 
 def test_what_is_ten_seconds_old_survives_the_loss_of_every_node(tmp_path):
@@ -220,7 +218,7 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path):
         assert (planned["refusal"], planned["restored"]["tokens"]) == ("", 2)
         assert planned["unapplied"] == []
         [go_back] = read_blocks(PAGE, "Restore to an earlier time")
-        shell.run(re.sub(r"\S+Z", intrusion, go_back), typed=shares)
+        shell.run(re.sub(r"\S+Z", f"{intrusion} --dry-run", go_back), typed=shares)
         assert {each["name"] for each in planned["applied"]} >= {f"nodes/{node}" for node in NODES}
         output = shell.run(restore, typed=shares)
         assert {each["name"] for each in planned["lost"]} == {"keys/newest", f"keys/{KEY}/versions/{lost_version}"}
@@ -272,7 +270,7 @@ def test_backup_of_the_first_release_is_restored_into_sites_with_qkd(tmp_path):
         topology = shell.run("qkms-kme example witness").replace("127.0.0.1", "10.0.0.1")
         (tmp_path / "sites.toml").write_text(shell.localize(topology))
         steps = shell.run("qkms-node init --ca old/ca --topology sites.toml --dir new --for-restore")
-        assert "backup restore BACKUP --dry-run" in steps
+        assert "backup restore BACKUP" in steps
         shell.run("qkms-kme serve --network sites.toml --dir new/kmes")
         for node in ("west-1", "east-1", "cloud-1"):
             shell.run("qkms-node serve --config node.toml", f"new/{node}")

@@ -25,7 +25,8 @@ from qkms_node.service.restore.replay.records import decode_record
 
 def add_last_keys(state: State, frame: OpenedFrame, until_ms: int, unapplied: list[Finding]) -> set[str]:
     """Returns the names of the keys that it has added, and notes in `unapplied` those that it has disabled."""
-    later = (each for each in map(decode_record, frame.audit) if each.time_ms >= until_ms)
+    later = [each for each in map(decode_record, frame.audit) if each.time_ms >= until_ms]
+    erased = {each.resource_id for each in later if each.method == "erase_key"}
     changed = {each.resource_id for each in later if each.method in (*stricter.METHODS, "import_key")}
     versions: dict[str, list[VersionRecord]] = {}
     for (key_id, _), version in frame.rows.get("versions", {}).items():
@@ -35,8 +36,9 @@ def add_last_keys(state: State, frame: OpenedFrame, until_ms: int, unapplied: li
     for key_id, key in frame.rows.get("keys", {}).items():
         if key is None or key.delete_ms or key_id in INTERNAL or state.is_taken(key_id):
             continue
-        if state.time_ms <= key.create_ms < until_ms:
-            _add_key(state, replace(key, disabled=key.disabled or key_id in changed), versions.get(key_id, []))
+        if state.time_ms <= key.create_ms < until_ms and (not key.purge_ms or key_id in erased):
+            key = replace(key, disabled=key.disabled or key_id in changed, purge_ms=UNSET)
+            _add_key(state, key, versions.get(key_id, []))
             added.add(f"keys/{key_id}")
             if key_id in changed:
                 text = "its settings changed just after that time, so it is disabled; check them, and enable it"

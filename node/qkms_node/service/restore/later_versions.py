@@ -96,7 +96,7 @@ class LaterVersions:
             name = f"{key_id}/versions/{number}"
             if key is None:
                 del self._found[key_id, number]
-            elif key.allow_compromised_decrypt or is_object(key):  # a compromised version would serve at once
+            elif key.purge_ms or _serves_compromised(key):
                 del self._found[key_id, number]
                 self._left_out.add(name)
             else:
@@ -126,3 +126,8 @@ class LaterVersions:
         if version.compromise_ms or not time_ms:
             return version
         return replace(version, compromise_ms=time_ms, reason="compromised after the backup")
+
+
+def _serves_compromised(key: KeyRecord) -> bool:
+    """Whether an intruder's version would serve at once, if it came back marked as compromised."""
+    return key.allow_compromised_decrypt or is_object(key)

@@ -1,5 +1,7 @@
 """Keeps what a restore has left to the operator in the status, if the ledger shows when it is done. Pure."""
 
+from collections.abc import Iterator
+
 from qkms.findings import Report
 from qkms.sentences import Text
 from qkms_node.ledger.keys.records import VersionState
@@ -8,7 +10,7 @@ from qkms_node.ledger.sites.topology import read_topology
 from qkms_node.ledger.state import State
 from qkms_node.service.restore.replay.findings import Findings
 
-MAX_TASKS = 1_000
+MAX_TASKS = 10_000
 MAX_NAMED = 5
 LAPSE_MS = 30 * 86_400_000
 """After this time, a task that the operator may have decided against is no longer reported."""
@@ -21,21 +23,28 @@ def keep_tasks(backup: State, restore_id: str, findings: Findings, now_ms: int) 
     checks += (
         (f"keys/{key_id}/versions/{n}", (Task.REVIEW_VERSION, key_id, n)) for key_id, n in findings.later_versions
     )
-    if tasks := tuple(TaskRecord(name, *check, now_ms) for name, check in dict.fromkeys(checks))[:MAX_TASKS]:
-        backup.restores[restore_id] = RestoreRecord(restore_id, 0, {}, tasks=tasks)
+    tasks = [task for task, _ in _list_undone(backup, now_ms)]  # those of an earlier restore
+    tasks += (TaskRecord(name, *check, now_ms) for name, check in dict.fromkeys(checks))
+    if tasks:
+        backup.restores[restore_id] = RestoreRecord(restore_id, 0, {}, tasks=tuple(tasks[:MAX_TASKS]))
 
 
 def list_open_tasks(state: State, now_ms: int) -> list[Report]:
     """Returns a finding for each kind of task that is not done."""
-    names: dict[tuple[str, str], list[str]] = {}
+    names: dict[tuple[str, str], dict[str, None]] = {}
+    for task, step in _list_undone(state, now_ms):
+        names.setdefault(step, {})[task.name] = None
+    return [
+        Report("restore-unfinished", Text(f"the restore has left {_join(list(each))} {problem}", step))
+        for (problem, step), each in names.items()
+    ]
+
+
+def _list_undone(state: State, now_ms: int) -> Iterator[tuple[TaskRecord, tuple[str, str]]]:
     for task in (each for record in state.restores.values() for each in record.tasks or ()):
         has_lapsed = task.kind is not Task.REPLACE_PRIMARY and now_ms - task.create_ms > LAPSE_MS
         if not has_lapsed and (step := _find_step(state, task)):
-            names.setdefault(step, []).append(task.name)
-    return [
-        Report("restore-unfinished", Text(f"the restore has left {_join(each)} {problem}", step))
-        for (problem, step), each in names.items()
-    ]
+            yield task, step
 
 
 def _find_step(state: State, task: TaskRecord) -> tuple[str, str] | None:

@@ -7,11 +7,13 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
+from ledger_models.kmip_objects import build_record
 from ledgers.ledger_world import seeded
 from qkms_client import Grade, Key
 from qkms_client.cli.widening.limits import KEY_RESTRICTIONS, compare_key
 from qkms_node.ledger.commands import KeyChanges
 from qkms_node.ledger.keys.widening import OF_KEY, list_widened
+from qkms_node.ledger.kmip.records import Restrictions, Usage, UsageLimits
 
 KEY = Key("keys/a", "AES_256_GCM", 1, 1, None, Grade.UNSPECIFIED, timedelta(), {}, "", 0)
 GRADES = (Grade.UNSPECIFIED, Grade.PQC, Grade.QKD, Grade.QKD_PQC)
@@ -33,6 +35,31 @@ def test_the_command_and_the_ledger_agree_on_what_widens(name):
     for old, new in product(values, repeat=2):
         widened = list_widened(replace(record, **{field: values[old]}), replace(record, **{field: values[new]}))
         assert bool(widened) == any(compare_key(with_fields(KEY, **{name: old}), {name: new})), (old, new)
+
+
+@pytest.mark.parametrize(
+    ("name", "loose", "strict"),
+    [
+        ("usage", 0, Usage.ENCRYPT | Usage.DECRYPT),
+        ("usage", Usage.UNRESTRICTED, Usage.DECRYPT),
+        ("usage", Usage.ENCRYPT | Usage.DECRYPT, Usage.DECRYPT),
+        ("limits", None, UsageLimits(9, 9, 1)),
+        ("limits", UsageLimits(9, 9, 1), UsageLimits(9, 3, 1)),
+        ("activate_s", 5, 6),
+        ("activate_s", 5, None),
+        ("process_start_s", None, 5),
+        ("deactivate_s", 6, 5),
+        ("revoke_s", None, 0),
+        ("lenient", True, False),
+    ],
+)
+def test_a_restriction_of_a_kmip_object_widens_in_one_direction(name, loose, strict):
+    key = seeded().create().key
+    wide, narrow = (
+        replace(key, kmip=build_record([], restrictions=Restrictions(**{name: x}))) for x in (loose, strict)
+    )
+    assert list_widened(narrow, wide) == [name]
+    assert list_widened(wide, narrow) == []
 
 
 def test_each_setting_of_a_key_is_compared_or_allows_nothing():
