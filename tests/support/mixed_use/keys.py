@@ -76,6 +76,13 @@ class Key(key_model.Key):
     def destroy(self, number, *arguments, **options):
         return "ILLEGAL_TRANSITION" if self.is_searched(number) else super().destroy(number, *arguments, **options)
 
+    def disable(self, number):
+        is_index = self.algorithm == HMAC and self.allows_older and self.is_in_use()
+        is_older = self.primary != number >= max(self.least, self.least_protecting)
+        if is_index and is_older and (version := self.numbered(number)) and version.state == "DEACTIVATED":
+            return "ILLEGAL_TRANSITION"
+        return super().disable(number)
+
     def path(self, operation, *rest):
         """The path of an operation in Vault's API."""
         mount, _, name = self.name.rpartition(":")

@@ -219,7 +219,6 @@ def test_logrotate_hides_no_call_for_a_version(server, how):
         assert kms.retire_version(key, 1, quiet=NOW).version.state is VersionState.DESTROY_SCHEDULED
 
 
-@pytest.mark.xfail(strict=True, reason="the node does not refuse to disable a searched version yet")
 def test_a_version_that_searches_use_is_not_retired(server):
     with server.client("payments") as kms:
         kms.rotate_key(kms.create_key("index", algorithm="HMAC_SHA256", allow_older_versions=True))

@@ -22,6 +22,8 @@ from qkms_node.ledger.kmip.objects import is_destroyed
 from qkms_node.ledger.roots.provenance import require_version, requirements_of
 from qkms_node.ledger.state import Refusal, State
 
+_SEARCHES = DECRYPTS | {VersionState.COMPROMISED}
+
 
 class Use(Enum):
     """The purpose that a version is requested for."""
@@ -34,6 +36,8 @@ class Use(Enum):
     """KMIP's Get. Like PROCESS, but the specification also serves a compromised object."""
     PUBLISH = "be published"
     """Like PROCESS, but also the validated next version of a key that signs."""
+    SEARCH = "serve a search"
+    """Like PROCESS, for the MACs in an index. That protects nothing new, so a compromised version serves."""
 
 
 def version_for(state: State, key_id: str, number: int | None, use: Use) -> tuple[KeyRecord, VersionRecord]:
@@ -105,22 +109,37 @@ def iterate_searched(state: State, key: KeyRecord) -> Iterator[int]:
             yield number
 
 
-def require_unsearched(state: State, key_id: str, number: int) -> None:
-    """Refuses with ILLEGAL_TRANSITION to schedule the destruction of a version that searches by MAC still use."""
-    # A lock has a refusal of its own.
-    if not is_in_use(state, key_id) or derive_deletion(state.keys[key_id]) is Deletion.LOCKED:
+def require_unsearched(state: State, key_id: str, number: int, target: VersionState) -> None:
+    """Refuses with ILLEGAL_TRANSITION to put a version that searches by MAC use into a state that stops them."""
+    if not is_in_use(state, key_id):
         return
     key = state.keys[key_id]
     if not (key.allow_older_versions and key.algorithm in MACS and number in iterate_searched(state, key)):
         return
-    if (present := state.versions[key_id, number].state) is not VersionState.DESTROY_SCHEDULED:
+    present = state.versions[key_id, number].state
+    if target is VersionState.SUSPENDED:
+        is_refused = present in DECRYPTS  # in any other state, disabling is a retry, or has a refusal of its own
+    else:
+        is_refused = present is not target and derive_deletion(key) is not Deletion.LOCKED  # so has a lock
+    if is_refused:
         raise Refusal(
             "ILLEGAL_TRANSITION",
-            f"keys/{key_id}/versions/{number} still serves searches of an index, which would miss rows without "
-            f"it; index its data again with the primary version, and run `qkms keys update {key_id} "
-            f"--min-encrypt-version {number + 1}` first. To destroy the whole key, disable it first",
+            f"keys/{key_id}/versions/{number} still serves searches of an index, which would fail without it; "
+            f"index its data again with the primary version, and run `qkms keys update {key_id} "
+            f"--min-encrypt-version {number + 1}` first. If the version has leaked, mark it as compromised. To "
+            "end all use of the key, disable the whole key",
             state=present.name,
         )
+
+
+def find_stopped_search(state: State, key_id: str) -> VersionRecord | None:
+    """Returns the version whose state makes searches by MAC fail although the key is in use, if there is one."""
+    if not is_in_use(state, key_id) or not (key := state.keys[key_id]).allow_older_versions:
+        return None
+    if (primary := state.versions[key_id, key.primary]).state not in ENCRYPTS:
+        return primary
+    older = (state.versions[key_id, number] for number in iterate_searched(state, key))
+    return next((version for version in older if version.state not in _SEARCHES), None)
 
 
 def list_published(state: State, key_id: str) -> tuple[list[int], int]:
@@ -162,7 +181,7 @@ def _advise_partner(key: KeyRecord) -> str:
 
 
 def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:
-    if version.state in (ENCRYPTS if use is Use.PROTECT else DECRYPTS):
+    if version.state in (ENCRYPTS if use is Use.PROTECT else _SEARCHES if use is Use.SEARCH else DECRYPTS):
         return
     if use is Use.PUBLISH and is_published(key, version):
         return
@@ -189,9 +208,19 @@ def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:
                 f"{name} is compromised: it never protects again, and decrypts only where the key has "
                 "allow_compromised_decrypt",
             )
-        case VersionState.DESTROY_SCHEDULED | VersionState.DESTROYED:
+        case VersionState.DESTROY_SCHEDULED:
             raise Refusal(
-                "VERSION_DESTROYED", f"{name} is {version.state.name} and is not used", state=version.state.name
+                "VERSION_DESTROYED",
+                f"{name} is DESTROY_SCHEDULED and is not used; restore it with `qkms keys restore` before its "
+                "grace period ends, and enable it",
+                state=version.state.name,
+            )
+        case VersionState.DESTROYED:
+            raise Refusal(
+                "VERSION_DESTROYED",
+                f"{name} is DESTROYED and is not used; recover it with `qkms backup recover` while a backup still "
+                "has it",
+                state=version.state.name,
             )
         case _:
             raise Refusal(

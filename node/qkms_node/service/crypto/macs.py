@@ -44,10 +44,24 @@ class Macs(KeyUseCases):
     ) -> tuple[Iterator[list[tuple[bytes, VersionRecord]]], Consistency]:
         """Computes the MACs that an index may hold for each message, newest first.
 
-        Fails if one of the versions cannot be used: without its MAC, a search would silently miss rows.
+        Fails if one of the versions cannot be used: without its MAC, a search would silently miss rows. The
+        primary version must be able to protect, because writers store its MAC.
         """
         _, messages = peek(messages)
         selection, effective = self._admit(principal, "crypto.mac", key_id, 0, wanted)
+        try:
+            searched = self._load_searched(principal, selection, wanted)
+        except QkmsError as error:
+            if error.code.startswith("VERSION_"):
+                self._versions.stopped_searches.note(key_id)
+            raise
+        macs = ([(_compute_mac(used, data, ""), used.version) for used in searched] for data in messages)
+        return macs, effective
+
+    def _load_searched(
+        self, principal: str, selection: Selection, wanted: Consistency | None
+    ) -> list[Usable[MacScheme]]:
+        key_id = selection.key_id
         primary = self._versions.to_protect(selection, MACS, "mac")
         if not primary.key.allow_older_versions:
             advice = f"set it with `qkms keys update {key_id} --allow-older-versions`"
@@ -63,14 +77,12 @@ class Macs(KeyUseCases):
             if selection.grade != primary.version.grade:  # rules may depend on it
                 self._admit(principal, "crypto.mac", key_id, number, wanted)
             try:
-                used = self._versions.to_sign(selection, MACS, "mac")
+                searched.append(self._versions.to_search(selection))
             except QkmsError as error:
                 if error.code.startswith("VERSION_"):
                     error.message += f"; to search without it, {_REINDEX}"
                 raise
-            searched.append(used)
-        macs = ([(_compute_mac(used, data, ""), used.version) for used in searched] for data in messages)
-        return macs, effective
+        return searched
 
     def verify(
         self,
