@@ -246,7 +246,7 @@ class KeyDeleted(QkmsError):
 
     default_reason = "KEY_DELETED"
     category = Category.NOT_FOUND
-    advice = "use another key"
+    advice = "use another key; if it was deleted by mistake, qkms backup recover brings it back from a backup"
 
 
 class KeyHasVersions(QkmsError):
