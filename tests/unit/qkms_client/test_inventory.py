@@ -65,6 +65,10 @@ def test_only_material_from_the_cluster_is_known_to_be_quantum_safe(kms, name):
     assert kms.create_key(f"{name}.a", algorithm="ML_DSA_44", required_grade=Grade.PQC).quantum_safe is True
     kms.import_vault_backup(f"{name}.b", make_backup(1))
     assert kms.get_key(f"{name}.b").quantum_safe is None
+    assert kms.rotate_key(f"{name}.b").key.quantum_safe is None
+    assert kms.get_key(f"{name}.b").quantum_safe is None
+    kms.update_key(f"{name}.b", min_decrypt_version=2)
+    assert kms.get_key(f"{name}.b").quantum_safe is True
 
 
 def test_filters_select_by_tenant_label_and_age_of_the_primary_version(kms, qkms, name):

@@ -22,6 +22,7 @@ from qkms_node.api.repeats import Repeats, list_primaries
 from qkms_node.api.turns import SMALL_BYTES
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
+from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import EraseKey, Outcome
 from qkms_node.ledger.keys.versions import SAME_GRACE
 from qkms_node.service.keys.lifecycle import KeyFacts, Keys
@@ -287,7 +288,10 @@ def convert_key(keys: Keys, outcome: Outcome) -> pb.Key:
     key, version = outcome.key, outcome.version
     assert key is not None
     primary = version if version and version.version == key.primary else None
-    return messages.key(key, KeyFacts(keys.describe(key).first, primary))
+    is_alone = bool(
+        primary and primary.grade is not Grade.IMPORTED and key.primary == keys.first_number(key.key_id)
+    )
+    return messages.key(key, KeyFacts(keys.describe(key).first, primary, lacks_imports=is_alone))
 
 
 def convert_version(keys: Keys, key_id: str, outcome: Outcome) -> pb.KeyVersion:

@@ -7,6 +7,7 @@ already protected.
 
 from collections.abc import Iterator
 from enum import Enum
+from itertools import islice
 
 from qkms_node.keys.algorithms import MACS
 from qkms_node.keys.grade import Grade, satisfies
@@ -22,6 +23,8 @@ from qkms_node.ledger.kmip.objects import is_destroyed
 from qkms_node.ledger.roots.provenance import require_version, requirements_of
 from qkms_node.ledger.state import Refusal, State
 
+_MAX_RATED = 10_000
+"""Reading this many versions takes a few milliseconds."""
 _SEARCHES = DECRYPTS | {VersionState.COMPROMISED}
 
 
@@ -140,6 +143,15 @@ def find_stopped_search(state: State, key_id: str) -> VersionRecord | None:
         return primary
     older = (state.versions[key_id, number] for number in iterate_searched(state, key))
     return next((version for version in older if version.state not in _SEARCHES), None)
+
+
+def lacks_imports(state: State, key: KeyRecord) -> bool:
+    """Whether no imported version is left from the key's minimum on. A key with too many versions gets a no."""
+    numbers = list(islice(iterate_numbers(state, key.key_id, key.min_decrypt - 1), _MAX_RATED + 1))
+    versions = (state.versions[key.key_id, number] for number in numbers)
+    return len(numbers) <= _MAX_RATED and all(
+        each.grade is not Grade.IMPORTED or each.state is VersionState.DESTROYED for each in versions
+    )
 
 
 def list_published(state: State, key_id: str) -> tuple[list[int], int]:
