@@ -14,9 +14,8 @@ from uuid import UUID
 
 from qkms_client.errors import QkmsError
 from qkms_client.flows.audit.usage import Survey
-from qkms_client.flows.keys import lifecycle as flows
 from qkms_client.flows.keys import retirement
-from qkms_client.flows.keys.many import IN_FLIGHT, Run, select_page
+from qkms_client.flows.keys.many import IN_FLIGHT, Run, rotate_listed, select_page
 from qkms_client.sync.keys import KeyCalls
 from qkms_client.sync.lifecycle import LifecycleCalls
 from qkms_client.transport.base_client import new_request_id
@@ -79,10 +78,8 @@ class ManyKeysCalls(KeyCalls, LifecycleCalls):
         def rotate(key: Key, identifier: str) -> KeyResult:
             if gradual and key.algorithm in SIGNATURES:
                 return KeyResult(self.begin_rotation(key, request_id=identifier, timeout=timeout))
-            flow = flows.rotate_key(
-                self._shared, key, identifier, None, timeout, immediately=immediately, seen=key.primary_version
-            )
-            return KeyResult((self._run(flow)).key)
+            flow = rotate_listed(self._shared, key, identifier, timeout, immediately=immediately)
+            return KeyResult(self._run(flow))
 
         return self._change_each(selection, rotate, on_result, request_id, timeout)
 

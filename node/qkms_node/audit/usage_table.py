@@ -35,11 +35,19 @@ INSERT INTO uses VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (key, version, prin
     first_ms = min(first_ms, excluded.first_ms), last_ms = max(last_ms, excluded.last_ms),
     calls = calls + excluded.calls, failed = failed + excluded.failed
 """
-_SELECT = """
-SELECT *, (? IN (0, version) OR version = 0) AND principal GLOB ? FROM uses
+_FIND_END = """
+SELECT key, version, principal, method FROM uses
 WHERE (key, version, principal, method) > (?, ?, ?, ?) AND key <= ?
+ORDER BY key, version, principal, method LIMIT 1 OFFSET ?
+"""
+_SELECT = """
+SELECT * FROM uses
+WHERE (key, version, principal, method) > (?, ?, ?, ?) AND (key, version, principal, method) <= (?, ?, ?, ?)
+    AND (? IN (0, version) OR version = 0) AND principal GLOB ?
 ORDER BY key, version, principal, method LIMIT ?
 """
+_SKIPPED_PER_ROW = 20
+"""SQLite skips this many rows of other principals in the time in which it returns one."""
 
 Position = tuple[str, int, str, str]
 """The first four fields of a row, by which the rows are ordered."""
@@ -131,14 +139,16 @@ class UsageTable:
             return dict(database.execute("SELECT node, max(time_ms) FROM removals GROUP BY node"))
 
     def select(self, wanted: Wanted, after: Position | None, limit: int) -> tuple[list[Row], Position | None]:
-        """Scans up to `limit` rows in order. Returns the wanted ones, and where to continue if any are left."""
+        """Returns up to `limit` rows of a bounded scan, in order, and where to continue if any may be left."""
         start = max(after or ("", -1, "", ""), (wanted.key_id or wanted.prefix, -1, "", ""))
         last = wanted.key_id or wanted.prefix + "\x7f"  # key ids are ASCII
         pattern = wanted.principal.replace("[", "[[]").replace("?", "[?]") or "*"
+        scanned = limit * _SKIPPED_PER_ROW if wanted.principal else limit
         with self._open() as database:
-            scanned = database.execute(_SELECT, (wanted.version, pattern, *start, last, limit)).fetchall()
-        rows = [Row(*fields) for *fields, is_wanted in scanned if is_wanted]
-        return rows, scanned[-1][:4] if len(scanned) == limit else None
+            end = database.execute(_FIND_END, (*start, last, scanned - 1)).fetchone()
+            values = (*start, *(end or (last, 2**62, "", "")), wanted.version, pattern, limit)
+            rows = list(map(Row._make, database.execute(_SELECT, values)))
+        return rows, rows[-1][:4] if len(rows) == limit else end
 
     def find_last_uses(self, key_ids: Sequence[str]) -> list[int]:
         """Returns the time of the last call for each key, or 0."""

@@ -3,16 +3,19 @@
 from dataclasses import dataclass, field
 
 from qkms.approvals import SETTING
+from qkms.v1 import key_pb2 as pb
 from qkms_client import errors as e
-from qkms_client.flows.keys.lifecycle import key_filter, key_page
+from qkms_client.codec import decode
+from qkms_client.flows.keys.lifecycle import key_filter, key_page, rotate_key
 from qkms_client.flows.keys.selection import is_overdue
+from qkms_client.flows.repeats import call_or_replay
 from qkms_client.transport.calls.call import SharedState
 from qkms_client.transport.flow import Flow
 from qkms_client.types import Key
 from qkms_client.types.selection import KeyResult, KeySelection, SelectionResult
 
 PAGE_SIZE = 500
-IN_FLIGHT = 8
+IN_FLIGHT = 16
 """The keys that are changed at once. They share the cluster's syncs, and leave a node's slots to other callers."""
 
 _OUTAGES = (e.Unavailable, e.NoQuorum, e.NotCommitted, e.OutcomeUnknown, e.DeadlineExceeded, e.RootNotReady)
@@ -25,6 +28,23 @@ def select_page(
     passing = key_filter(selection.labels, None, selection.prefix or "", None)
     keys, token = yield from key_page(shared, token, PAGE_SIZE, None, timeout, passing)
     return [key for key in keys if _is_selected(selection, key)], token or None
+
+
+def rotate_listed(
+    shared: SharedState, key: Key, request_id: str, timeout: float | None, *, immediately: bool
+) -> Flow[Key]:
+    """Like `rotate_key`, but first tries the primary version of the listing, which saves a read."""
+    request = pb.RotateKeyRequest(
+        request_id=request_id, name=key.name, expected_primary_version=key.primary_version, immediately=immediately
+    )
+    try:
+        response = yield from call_or_replay(
+            shared, request, pb.RotateKeyResponse, "expected_primary_version", timeout
+        )
+    except e.VersionConflict:
+        return (yield from rotate_key(shared, key, request_id, None, timeout, immediately=immediately)).key
+    shared.token.saw(response.key.revision)
+    return decode.key(response.key, decode.header(response.header), response.replayed)
 
 
 def _is_selected(selection: KeySelection, key: Key) -> bool:

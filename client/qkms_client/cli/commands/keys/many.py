@@ -1,7 +1,8 @@
 """Lets a command of `qkms keys` change a selection of keys: its options, its question, and its report."""
 
+import asyncio
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import wraps
 from typing import TYPE_CHECKING, Any
@@ -9,6 +10,7 @@ from uuid import UUID, uuid4
 
 import click
 
+from qkms.cli.loading import load_module
 from qkms.plurals import count_of
 from qkms_client.cli import confirmation
 from qkms_client.cli.commands.keys.tables import show_keys
@@ -117,13 +119,13 @@ class Task:
 
     Attributes:
         deed: Completes "This ... 3 keys", such as "rotates".
-        run: The SDK's method. It gets the client, the selection, `on_result` and `request_id`.
+        run: Calls a method of AsyncClient. It gets the client, the selection, `on_result` and `request_id`.
         describe: Says what was done to a key.
         review: Warns of what the change would do to a key, before the user is asked.
     """
 
     deed: str
-    run: Callable[..., object]
+    run: Callable[..., Awaitable[object]]
     describe: Callable[[KeyResult], str]
     review: Callable[[Key], None] = lambda _: None
 
@@ -136,18 +138,23 @@ def change_selection(settings: Settings, target: Target, request_id: UUID | None
             show_keys(settings, _list_reviewed(client, target.selection, task))
             return
         selection, total = _confirm(client, target.selection, task, yes=target.yes)
-        run_id = str(request_id or uuid4())
-        advice = effects().retry_advice = describe_retry(run_id, {})
-        print_lines(f"qkms: this {task.deed} {count_of(total, 'key')}; if it is interrupted, {advice}", err=True)
-        report = _Report(settings, task, total)
-        try:
-            task.run(client, selection, on_result=report.add, request_id=run_id)
-        except QkmsError as error:
-            report.stopped_by = error
-        except BaseException:
-            effects().last = Effect("the change of each remaining key", run_id, {})
-            raise
+    run_id = str(request_id or uuid4())
+    advice = describe_retry(run_id, {})
+    print_lines(f"qkms: this {task.deed} {_count(total)}; if it is interrupted, {advice}", err=True)
+    report = _Report(settings, task, total)
+    effects().last = Effect("the change of each remaining key", run_id, {})
+    try:
+        asyncio.run(_run(settings, task, selection, report, run_id))
+    except QkmsError as error:
+        report.stopped_by = error
     report.finish(advice)
+
+
+async def _run(settings: Settings, task: Task, selection: KeySelection, report: _Report, run_id: str) -> None:
+    """Uses the client for asyncio, whose concurrent calls take much less CPU time than those of threads."""
+    async with load_module("qkms_client.aio.client").AsyncClient(settings.load_profile()) as client:
+        client.wait_for_approvals(confirmation.ask_for_approval)
+        await task.run(client, selection, on_result=report.add, request_id=run_id)
 
 
 def _list_reviewed(client: Client, selection: KeySelection, task: Task) -> Iterator[Key]:
@@ -168,8 +175,12 @@ def _confirm(client: Client, selection: KeySelection, task: Task, *, yes: bool) 
         return selection, sum(1 for _ in keys)
     shown = [key.key_id for key in keys]
     print_lines(*shown, err=True)
-    confirmation.confirm(f"This {task.deed} {count_of(len(shown), 'key')}", "to accept that, give --yes")
+    confirmation.confirm(f"This {task.deed} {_count(len(shown))}", "to accept that, give --yes")
     return replace(selection, among=set(shown)), len(shown)
+
+
+def _count(keys: int) -> str:
+    return count_of(keys, "key", spec=",")
 
 
 class _Report:
@@ -202,9 +213,7 @@ class _Report:
     def finish(self, advice: str) -> None:
         if self.stopped_by is not None:
             print_lines(f"qkms: stopped before the remaining keys: {self.stopped_by}", err=True)
-        print_lines(
-            f"qkms: {self._done:,} of {count_of(self._total, 'key')} done, {self._failed:,} failed", err=True
-        )
+        print_lines(f"qkms: {self._done:,} of {_count(self._total)} done, {self._failed:,} failed", err=True)
         if self._failed or self.stopped_by is not None:
             print_lines(f"  what to do: remove the cause, and {advice}", err=True)
             raise click.exceptions.Exit(SOME_FAILED)

@@ -93,7 +93,7 @@ def _summarize(key: Key) -> tuple[object, ...]:
     return (
         key.key_id,
         key.algorithm,
-        f"ERASED ON {key.erase_time.date()}" if key.erase_time else describe_state(key),
+        f"ERASURE ON {key.erase_time.date()}" if key.erase_time else describe_state(key),
         key.primary_version or None,
         key.protection and name_deletion(key.protection.deletion).upper(),
         "never" if is_fixed(key) else key.next_rotation_time and key.next_rotation_time.date(),
