@@ -27,6 +27,7 @@ class Version:
     deactivated: bool = False
     destroy_ms: int = 0
     grace_ms: int = 0
+    was_asked: bool = False
     confirmed: set[str] = field(default_factory=set)
 
 
@@ -62,14 +63,18 @@ class Key:
         version = self.numbered(number)
         if version is None or version.state != "DESTROY_SCHEDULED" or not self.is_in_use():
             return
-        if now_ms + version.grace_ms - version.destroy_ms > version.grace_ms / 768:
-            version.destroy_ms = now_ms + version.grace_ms
+        if not version.was_asked or now_ms + version.grace_ms - version.destroy_ms > version.grace_ms / 768:
+            version.destroy_ms = max(version.destroy_ms, now_ms + version.grace_ms)
+        version.was_asked = True
 
     def protect(self, protected: bool, *, refuses_pending: bool) -> str:
         if protected and refuses_pending and any(v.state == "DESTROY_SCHEDULED" for v in self.versions):
             return "ILLEGAL_TRANSITION"
         self.protected = protected
         return ""
+
+    def protects(self, number: int) -> bool:
+        return self.protected
 
     def make_primary(self, number: int) -> None:
         old = self.numbered(self.primary)
@@ -205,7 +210,7 @@ class Key:
             return "VERSION_NOT_FOUND"
         if version.state == "ACTIVE":
             return "VERSION_IS_PRIMARY"
-        if self.protected:
+        if self.protects(number):
             return "DELETION_PROTECTED"
         if version.state == "DESTROY_SCHEDULED":
             return "ILLEGAL_TRANSITION" if is_chosen and grace_ms != version.grace_ms else ""
@@ -214,6 +219,7 @@ class Key:
         version.state = "DESTROY_SCHEDULED"
         version.destroy_ms = now_ms + grace_ms
         version.grace_ms = grace_ms
+        version.was_asked = False
         return ""
 
     def restore(self, number: int) -> str:

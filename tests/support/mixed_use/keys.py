@@ -66,10 +66,17 @@ class Key(key_model.Key):
     def choose_grace(self, number):
         return DEFAULT_GRACE_MS * (32 if self.is_in_use() and number != self.primary else 1)
 
+    def is_guarded_against(self, number):
+        """Whether the key is guarded, which lets a caller with keys.update destroy this version."""
+        return self.protected and self.origin == "vault" and number != self.primary
+
+    def protects(self, number):
+        return self.protected and not self.is_guarded_against(number)
+
     def is_searched(self, number):
         """Whether `mac_all_versions` tries this version, so that it cannot be destroyed."""
         version = self.numbered(number)
-        is_index = self.algorithm == HMAC and self.allows_older and self.is_in_use() and not self.protected
+        is_index = self.algorithm == HMAC and self.allows_older and self.is_in_use() and not self.protects(number)
         is_kept = version is not None and version.activated and not version.state.startswith("DESTROY")
         return is_index and is_kept and self.primary != number >= max(self.least, self.least_protecting)
 

@@ -173,7 +173,8 @@ async def destroy(walk):
     if key.primary > 1 and walk.chance(0.6):
         number = walk.rng.randrange(1, key.primary)
     grace_ms = key.choose_grace(number) if grace_ms is None else grace_ms
-    refusals = walk.deny(caller, key.name, "keys.destroy") or key.destroy(
+    further = ["keys.update"] if key.is_guarded_against(number) and number >= key.least else []
+    refusals = walk.deny(caller, key.name, "keys.destroy", *further) or key.destroy(
         number, grace_ms, walk.now_ms, is_chosen=grace is not None
     )
     await walk.expect(caller.sdk.destroy_version(key.name, number, grace=grace), refusals)
@@ -254,6 +255,25 @@ async def delete_natively(walk):
     await walk.expect(caller.sdk.delete_key(key.name), refusals)
     del walk.keys[key.name]
     await walk.expect(walk.admin.create_key(key.name), {"KEY_DELETED", "KEY_EXISTS"})
+
+
+@step(1)
+async def erase(walk):
+    """Either cancels the erasure, which leaves only a disabled key, or erases at once. The name stays taken."""
+    key = walk.pick_key()
+    caller = walk.pick_caller()
+    is_final = walk.chance(0.3)
+    actions = ["keys.delete", "keys.destroy", "keys.disable", *(["keys.abort"] if key.staged else [])]
+    refusals = walk.deny(caller, key.name, *actions) or "DELETION_PROTECTED" * key.protected
+    await walk.expect(caller.sdk.erase_key(key.name, grace=timedelta() if is_final else None), refusals)
+    if is_final:
+        del walk.keys[key.name]
+        walk.forgotten.add(key.name)
+        await walk.expect(walk.admin.create_key(key.name), "KEY_EXISTS")
+    await walk.attempt(walk.expect(walk.admin.enable_key(key.name), "ILLEGAL_TRANSITION"))
+    await walk.admin.restore_key(key.name)
+    key.disabled = True
+    await compare(walk, key)
 
 
 @step(2)

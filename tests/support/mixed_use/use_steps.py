@@ -195,6 +195,7 @@ async def get_public_key(walk):
     caller = walk.pick_caller()
     number = walk.pick(n for n, version in enumerate(key.versions, 1) if version.state != "PRE_ACTIVATION")
     refusals = walk.deny(caller, key.name, "crypto.public_key") or key.list_refusals(number)
+    key.asked = 0  # It postpones no erasure.
     found = await walk.expect(caller.sdk.get_public_key(key.name, version=number), refusals)
     assert key.materials[number].agrees("public", found.public_key)
 
