@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.ownership import check_creator
-from qkms_node.ledger.keys.conditions import require_unprotected
+from qkms_node.ledger.keys.conditions import require_kept, require_unprotected
 from qkms_node.ledger.keys.discarding import purge
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
@@ -38,8 +38,8 @@ def check_pending_erasure(state: State, command: c.AnyCommand) -> None:
     """Refuses to change a key that awaits its erasure, unless the change only withdraws more."""
     if isinstance(command, c.Mutation) and not isinstance(command, _HARMLESS):
         key = state.keys.get(getattr(command, "key_id", ""))
-        if key is not None and key.purge_ms and not key.delete_ms:
-            raise _refuse(key, "is to be erased; to keep or change it")
+        if key is not None:
+            require_kept(key)
 
 
 @applies(c.EraseKey)
@@ -53,7 +53,12 @@ def erase_key(state: State, command: c.EraseKey) -> c.Outcome:
         require_unprotected(key)
         return schedule(state, key, command.grace_ms)
     if command.is_grace_chosen and command.grace_ms != state.graces[key.key_id, WHOLE_KEY]:
-        raise _refuse(key, "is already to be erased after another grace period; to change that")
+        raise Refusal(
+            "ILLEGAL_TRANSITION",
+            f"keys/{key.key_id} is already to be erased after another grace period; to change that, run "
+            f"`qkms keys restore {key.key_id}` first",
+            state=VersionState.DESTROY_SCHEDULED.name,
+        )
     return c.Outcome(state.revision, note="already scheduled", key=key)
 
 
@@ -109,8 +114,3 @@ def as_scheduled(key: KeyRecord, version: VersionRecord) -> VersionRecord:
 def _unschedule(state: State, key: KeyRecord) -> None:
     cancel(state, key.purge_ms or 0, FINISH, key.key_id)
     state.graces.pop((key.key_id, WHOLE_KEY), None)
-
-
-def _refuse(key: KeyRecord, problem: str) -> Refusal:
-    message = f"keys/{key.key_id} {problem}, run `qkms keys restore {key.key_id}` first"
-    return Refusal("ILLEGAL_TRANSITION", message, state=VersionState.DESTROY_SCHEDULED.name)

@@ -7,9 +7,11 @@ import pytest
 
 from one_node.operator_commands import qkms as qkms
 from one_node.operator_commands import server as server
-from qkms_client import KeyState, VersionState
+from qkms_client import AsyncClient, KeyState, VersionState
 from qkms_client import Rule as PolicyRule
 from qkms_client import errors as e
+from qkms_client.console.changes import of_key, of_version
+from qkms_client.console.key_states import explain_outage
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
@@ -84,3 +86,13 @@ def test_the_commands_show_the_date_and_cancel_the_erasure(qkms):
     assert day not in qkms("keys", "restore", "customer-1").stdout
     assert "name that version" in qkms("keys", "restore", "customer-1", code=3).stderr
     assert "KEY_NOT_FOUND" in qkms("keys", "erase", "custmer-1", code=3).stderr
+
+
+async def test_the_console_shows_the_date_and_offers_only_to_restore(server):
+    async with AsyncClient(server.profile("operator")) as kms:
+        key = await kms.erase_key(await kms.create_key("customer-1"))
+        versions = await kms.list_versions(key)
+        assert f"erased at {key.erase_time:%Y-%m-%d}" in explain_outage(key, versions[0])
+        assert of_version(kms, key, versions, versions[0], ()) == []
+        [change] = of_key(kms, key, versions)
+        assert (await change.run()).erase_time is None

@@ -51,7 +51,7 @@ CALLS = [
 
 def arguments(call: Callable[..., Any]) -> list[str]:
     """The parameters with a checkable annotation."""
-    hints = typing.get_type_hints(call).items()
+    hints = ((name, hint) for name, hint in typing.get_type_hints(call).items() if hint is not Any)
     return [
         name for name, hint in hints if name != "return" and typing.BinaryIO not in (hint, *typing.get_args(hint))
     ]
