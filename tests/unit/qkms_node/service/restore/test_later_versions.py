@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from basics.eventually import eventually
-from one_node.backup_site import BackupSite
+from one_node.backup_site import BackupSite, continue_alone
 from one_node.local_node import local_node
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import AsyncClient, errors
@@ -182,6 +182,20 @@ async def test_recover_finds_erased_versions_without_a_time(site):
         for number, ciphertext in enumerate(encrypted, 1):
             await kms.enable_version("payments", number)
             assert (await kms.decrypt("payments", ciphertext)).plaintext == b"data"
+
+
+async def test_a_mistaken_restore_without_keys_does_not_block_the_folder(site):
+    async with site.run() as kms:
+        await site.start()
+        keyless = site.node.ledger()
+        await kms.create_key("payments")
+        await site.wait_until_written()
+    async with site.run(ledger=continue_alone(keyless)) as kms:
+        await site.wait_for_passes()
+        await site.wait_until_written()
+    async with site.run("new"):
+        done = await site.run_command(site.node, "restore", site.folder, "--ca", site.collect_cas())
+        assert "1 key restored" in done.stdout, done.stderr
 
 
 def converse(command, *steps):
