@@ -11,6 +11,7 @@ from typing import BinaryIO
 
 from cryptography import x509
 
+from qkms.crypto.unreadable import UNREADABLE
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
 from qkms.pki.backup_signature import (
@@ -25,6 +26,14 @@ from qkms_client.types.roots import BackupInfo
 
 UNCHECKED: Sequence[x509.Certificate] = ()
 """In place of the trusted CAs: no backup to the recovery key counts as verified."""
+
+
+def parse_cas(*texts: bytes | None) -> list[x509.Certificate]:
+    """Returns the certificates of these PEM texts. Raises ValueError."""
+    try:
+        return [ca for text in texts if text for ca in x509.load_pem_x509_certificates(text)]
+    except UNREADABLE:
+        raise ValueError("ca must be certificates in PEM") from None
 
 
 def find_signature(backup: Path) -> Path:

@@ -1,12 +1,14 @@
 """A restore to an earlier time loses no key version that a real folder has, and the status shows what is left."""
 
 import asyncio
+import io
 import os
 import pty
 import re
 import subprocess
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import pytest
 
@@ -196,6 +198,13 @@ async def test_a_mistaken_restore_without_keys_does_not_block_the_folder(site):
     async with site.run("new"):
         done = await site.run_command(site.node, "restore", site.folder, "--ca", site.collect_cas())
         assert "1 key restored" in done.stdout, done.stderr
+
+
+async def test_an_unknown_option_is_refused_by_its_name(site):
+    async with site.run() as kms:
+        for call in (kms.restore_backup, kms.plan_restore, partial(kms.recover_versions, names=["payments"])):
+            with pytest.raises(TypeError, match="until"):
+                await call(io.BytesIO(), "node-1", until=None)
 
 
 def converse(command, *steps):
