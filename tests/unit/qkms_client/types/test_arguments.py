@@ -51,7 +51,10 @@ CALLS = [
 
 def arguments(call: Callable[..., Any]) -> list[str]:
     """The parameters with a checkable annotation."""
-    hints = ((name, hint) for name, hint in typing.get_type_hints(call).items() if hint is not Any)
+    named = typing.get_type_hints(call)
+    if typing.get_origin(named.get("options")) is typing.Unpack:
+        named |= typing.get_type_hints(*typing.get_args(named.pop("options")))
+    hints = ((name, hint) for name, hint in named.items() if hint is not Any)
     return [
         name for name, hint in hints if name != "return" and typing.BinaryIO not in (hint, *typing.get_args(hint))
     ]
