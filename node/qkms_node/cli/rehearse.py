@@ -11,6 +11,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from shlex import quote
@@ -36,7 +37,7 @@ from qkms_node.setup.restore_rehearsal import NODE, PROFILE, write_empty_node
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _FAILOVER_PORT = 9291
-_QKMS = (sys.executable, "-P", "-c", "from qkms.cli.entry_points import qkms; qkms()")
+_QKMS = (sys.executable, "-P", "-c", "import sys, qkms.cli.entry_points as e; sys.argv[0] = 'qkms'; e.qkms()")
 
 _FAILED_OVER = """\
 The rehearsal serves at {address}. No service or member knows that address.
@@ -99,6 +100,8 @@ def command(
         raise click.UsageError("give either BACKUP to try a restore, or --config FILE to try that node's failover")
     if backup is None and (arguments or run):
         raise click.UsageError("a failover takes only --config and --port; the other options need a BACKUP")
+    if backup and not (options["ca"] or options["ignore_signature"] or options["passphrase_file"]):
+        raise click.UsageError("give production's ca.pem as --ca, so that the backup's signature can be verified")
     protect_memory()
     structlog.configure(
         processors=[structlog.processors.add_log_level, structlog.processors.JSONRenderer()],
@@ -179,9 +182,8 @@ async def _wait_for_stop(message: str) -> int:
 
 
 async def _restore(profile: Path, arguments: Sequence[str], run: str | None) -> int:
-    # The copy's rules and nodes are meant to differ from production's.
-    fixed = ("--json", "--accept-differences", "--revoke-lost-cas")
-    status, output = await _run(profile, *_QKMS, "backup", "restore", *fixed, *arguments, captures=True)
+    restore = ("backup", "restore", "--json", "--revoke-lost-cas")
+    status, output = await _run(profile, *_QKMS, *restore, *arguments, captures=True)
     if status:
         return status
     print(*_describe(json.loads(output)["report"]), sep="\n", flush=True)
@@ -207,11 +209,12 @@ async def _run(profile: Path, *words: str, captures: bool = False) -> tuple[int,
 
 
 def _describe(report: dict[str, Any]) -> Iterator[str]:
-    """Yields what came back. It leaves out the differences and manual steps, which concern only the copy."""
+    """Yields what came back. It leaves out the manual steps, which concern only the copy."""
     end = report["audit"] or report["segments"] or {"end_time": report["backup_time"]}
     yield f"The backup of cluster {report['cluster_id']} is restored into a temporary node."
     counts = (f"{name} {count}" for name, count in sorted(report["restored"].items()) if count)
     yield f"comes back:   {', '.join(counts) or 'nothing'}"
-    yield f"unknown:      every change after {report['until'] or end['end_time']}"
+    reached = datetime.fromisoformat(report["until"] or end["end_time"]).astimezone(UTC)
+    yield f"unknown:      every change after {reached:%Y-%m-%d %H:%M:%S} UTC"
     for lost in report["lost"]:
         yield escape_controls(f"lost:         {lost['name']}: {lost['text']}")
