@@ -24,9 +24,11 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 # A transfer needs a second node, and a session a peer: see simulated/test_every_mutation_has_one_effect.py.
 # A partner needs a link: see simulated/test_partners.py.
+# A selection is listed anew by each run: see unit/qkms_client/test_many_keys.py.
 NOT_HERE = {
-    "commands": {"cluster transfer"},
-    "sdk": {"transfer_leadership", "close_session", "query_audit", "search_audit", "stage_partner_version"},
+    "commands": {"cluster transfer", "keys retire"},
+    "sdk": {"transfer_leadership", "close_session", "query_audit", "search_audit", "stage_partner_version"}
+    | {"rotate_keys", "disable_keys", "enable_keys", "update_keys", "retire_older_versions", "_change_each"},
 }
 # What docs/internals/consistency.md lists as different in a repeat.
 CURRENT = {
