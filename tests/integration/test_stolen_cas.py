@@ -122,6 +122,8 @@ def test_the_runbook_ends_every_ca_of_a_node_whatever_the_files_say(tmp_path):
         overwritten = f"{revoke} example/ca/intermediates/node-1.pem --keep-known-before {theft}"
         assert "--issuer nodes/node-1" in shell.run(overwritten, status=REFUSED)
         assert "it locks out every client" in shell.run(f"{revoke} nodes/node-1", status=REFUSED)
+        recover = "qkms-node recover-admin --config example/node-2/node.toml --revoke-issuer nodes/node-1"
+        assert "it locks out every client" in shell.run(recover, status=1)
         assert tokens[0] in shell.run(f"{revoke} nodes/node-1 --keep-known-before {theft}")
         for forged in (below, forge(cluster, "earlier", home="first"), forge(cluster, "present")):
             require_refused(forged)
@@ -137,6 +139,7 @@ def test_the_runbook_ends_every_ca_of_a_node_whatever_the_files_say(tmp_path):
         assert not {"removed-ca-valid", "cannot-sign"} & set(
             re.findall(r"[\w-]+", shell.run("qkms status || true"))
         )
+        assert shell.run(f"{recover} --keep-known-before {theft} --dir new-admin").count("revoked: CA") == 3
 
 
 @pytest.mark.soak(reason="test_node_cas.py has the rule, and test_rolling_upgrade.py upgrades under load")

@@ -30,6 +30,7 @@ GROUPS = {**CLICK, "qkms-node": qkms_node, "qkms-kme": qkms_kme}
 PROGRAMS = (*GROUPS, "make")
 
 _FENCED = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
+_REDIRECTION = re.compile(r" (?:>>?|<) (?=[^']*(?:'[^']*'[^']*)*$)")  # outside single quotes
 _INDENTED = re.compile(r"(?<=\n\n)(?: {4}.*\n)+")
 _MENTIONED = re.compile(r"(?<![\w/.:-])qkms(?:-(?:agent|chaos|node|kme))?(?: [\w-][^\s`'\"(),;:]*)+")
 
@@ -66,7 +67,7 @@ def elsewhere(path: Path) -> Iterator[str]:
     for _, language, body in _FENCED.findall(path.read_text()):
         if language == "bash":
             for line in Block("", textwrap.dedent(body)).lines:
-                plain = re.split(" (?:>>?|<) ", re.sub(r"\$\(cat \S+?\)", "CONTENT", line))[0]
+                plain = _REDIRECTION.split(re.sub(r"\$\(cat \S+?\)", "CONTENT", line))[0]
                 yield from re.findall(r"(?:^(?:sudo (?:-u qkms )?)?|&& |\| |\()(qkms(?:-\w+)? [^|&)]+)", plain)
 
 
