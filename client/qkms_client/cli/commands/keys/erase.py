@@ -32,7 +32,8 @@ def erase(settings: Settings, key: str, grace: float | None, yes: bool, request_
 
     \b
     Example:
-      qkms keys erase invoices --grace 7d
+      qkms keys create customer-7
+      qkms keys erase customer-7 --grace 7d
 
     You need permission for keys.disable, keys.destroy and keys.delete, and for keys.abort if a version is staged.
     """
