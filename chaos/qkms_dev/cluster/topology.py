@@ -54,3 +54,9 @@ def localise(topology: TopologyFile) -> TopologyFile:
         nodes=[NodeSection(id=n.id, site=n.site, witness=n.witness, address=HOST) for n in topology.nodes],
         kmes=[KmeSection(id=k.id, site=k.site, protocol=k.protocol, url=_URL) for k in topology.kmes],
     )
+
+
+def mesh_without_kmes(nodes: int) -> TopologyFile:
+    """Nodes whose root travels under post-quantum cryptography alone."""
+    mesh = full_mesh(nodes)
+    return replace(mesh, cluster=replace(mesh.cluster, root_policy="pqc_only"), kmes=[], links=[])

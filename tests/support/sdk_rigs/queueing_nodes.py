@@ -86,11 +86,12 @@ class Cluster:
         """How many items of a kind have reached the nodes."""
         return sum(each == kind and at >= since for node in self.nodes.values() for at, each in node.arrivals)
 
-    def connect(self, **settings):
-        """Returns a new client, whose sockets are replaced."""
+    def connect(self, listed=None, **settings):
+        """Returns a new client, whose sockets are replaced. Its profile has the first `listed` nodes, or all."""
         files = self._files
+        addresses = dict(list(self.addresses.items())[:listed])
         client = AsyncClient(
-            Profile(self.addresses, files.ca, files.certificate, files.private_key, **settings), streams=False
+            Profile(addresses, files.ca, files.certificate, files.private_key, **settings), streams=False
         )
         client._probe = self._probe
         client._create_channel = self._create_channel

@@ -2,9 +2,10 @@
 
 import json
 import os
+import signal
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from statistics import median
@@ -17,6 +18,7 @@ from qkms.cli.parameters import Duration
 from qkms.tls import client_context
 from qkms_chaos.bench.api.servers import SERVICE
 from qkms_chaos.bench.api.work import WORK, Work, vary
+from qkms_chaos.bench.measure.core_shares import CannotLimit, CoreShares, find_controller, parse_share
 from qkms_chaos.bench.measure.figures import Cost
 from qkms_chaos.bench.measure.load import CallsRefused, Endpoint, measure_together
 from qkms_chaos.bench.measure.machine import CpuMeter, describe
@@ -24,6 +26,7 @@ from qkms_dev.cluster.config import crypto_address
 from qkms_dev.cluster.driver import Cluster, JoinRefused
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.layout import MAX_NODES, open_layout
+from qkms_dev.cluster.topology import mesh_without_kmes
 from qkms_dev.cluster.waits import OnProgress
 from qkms_dev.cluster.world import world_of
 
@@ -37,7 +40,7 @@ class Row:
     """The medians for one load on the voters and `learners` learners.
 
     Attributes:
-        gain: The rate as a multiple of the rate without learners in the same repetition.
+        gain: The rate as a multiple of the rate before the first learner joined.
         cpu_us: By node, the CPU time per item in microseconds.
     """
 
@@ -54,25 +57,39 @@ class Row:
 @click.option(
     "--learners", type=click.IntRange(1, MAX_NODES - 3), default=1, show_default=True, help="Number of learners."
 )
+@click.option(
+    "--core-share",
+    metavar="FRACTION",
+    callback=parse_share,
+    help="The share of a core that each node gets, such as 1/8. It needs root.  [default: no limit]",
+)
 @click.option("--seconds", type=Duration(0.1, 60), default=3.0, show_default=True, help="Duration of each load.")
 @click.option("--repetitions", type=click.IntRange(1, 100), default=5, show_default=True, help="Of each load.")
 @click.option("--json", "as_json", is_flag=True, help="Print the figures as JSON; progress goes to stderr.")
-def bench_learners_command(voters: int, learners: int, seconds: float, repetitions: int, as_json: bool) -> None:
+def bench_learners_command(
+    voters: int, learners: int, core_share: float | None, seconds: float, repetitions: int, as_json: bool
+) -> None:
     """Measure how many encryptions per second each learner adds on this machine.
 
-    Loads the crypto ports of the voters alone, then with one learner more at a time, in turns. A node uses one
-    core, so a learner adds capacity only while a core is free. Works below the current folder.
+    Loads the crypto ports of the voters alone, and again after each learner has joined. A node uses one core, so
+    a learner adds capacity only while a core is free. With --core-share, a small machine can stand for one machine
+    for each node. Works below the current folder.
 
     \b
-    example:  qkms-chaos bench-learners --voters 3 --learners 2
+    examples:
+      qkms-chaos bench-learners
+      qkms-chaos bench-learners --voters 3 --learners 6 --core-share 1/8
     """
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cgroups are removed
     progress = Console(stderr=True)
     machine = describe()
     meter = CpuMeter()
     try:
         with tempfile.TemporaryDirectory(prefix="qkms-bench-", dir=Path.cwd()) as folder:
-            rows = bench_learners(Path(folder) / "cluster", voters, learners, seconds, repetitions, progress.print)
-    except (*FAILURES, CallsRefused, JoinRefused) as error:
+            rows = bench_learners(
+                Path(folder) / "cluster", voters, learners, seconds, repetitions, progress.print, core_share
+            )
+    except (*FAILURES, CallsRefused, CannotLimit, JoinRefused) as error:
         exit_with_error(progress, error)
     others = meter.used_by_others()
     if as_json:
@@ -83,36 +100,43 @@ def bench_learners_command(voters: int, learners: int, seconds: float, repetitio
 
 
 def bench_learners(
-    folder: Path, voters: int, learners: int, seconds: float, repetitions: int, on_progress: OnProgress
+    folder: Path,
+    voters: int,
+    learners: int,
+    seconds: float,
+    repetitions: int,
+    on_progress: OnProgress,
+    share: float | None = None,
 ) -> list[Row]:
-    """Runs the benchmark on a new cluster in `folder`. Raises CallsRefused if any call fails."""
+    """Runs the benchmark on a new cluster in `folder`. Raises CallsRefused if any call fails, and CannotLimit."""
     on_progress("starting the nodes")
-    rows = []
-    with _start_cluster(folder, voters, learners) as endpoints:
-        nodes = list(endpoints.items())
-        groups = [dict(nodes[: voters + count]) for count in range(learners + 1)]
-        for work in LOADS:
-            on_progress(f"measuring: {work.title}")
-            runs = [[_measure(group, work, seconds) for group in groups] for _ in range(repetitions)]
-            rows += [_summarise(work, count, runs) for count in range(learners + 1)]
-    return rows
+    layout = open_layout(folder, spares=learners, topology=mesh_without_kmes(voters + learners), declared=False)
+    rows: dict[str, list[Row]] = {work.title: [] for work in LOADS}
+    with closing(CoreShares(find_controller() if share else None)) as shares, Cluster(layout) as cluster:
+        for count, endpoints in enumerate(_grow(cluster)):
+            on_progress(f"measuring with {count} of {learners} learners")
+            for name, node in cluster.nodes.items():
+                shares.limit(name, node.pid, share or 1.0)
+            for work in LOADS:
+                runs = [_measure(endpoints, work, seconds) for _ in range(repetitions)]
+                rows[work.title].append(_summarise(work, rows[work.title], runs))
+    return [row for each in rows.values() for row in each]
 
 
-@contextmanager
-def _start_cluster(folder: Path, voters: int, learners: int) -> Iterator[dict[str, Endpoint]]:
-    """Yields the crypto port of each node, those of the voters first."""
-    layout = open_layout(folder, nodes=voters, spares=learners)
-    with Cluster(layout) as cluster:
-        cluster.start()
-        with world_of(cluster) as world:
-            world.observer.wait_root(1)
-            world.payments.create_key("aes")
-        for node in layout.spare_nodes:
-            cluster.add_node(node)
-        with world_of(cluster) as world:
-            world.observer.wait_root(1, nodes=cluster.nodes)
-        files = cluster.authority.issue(SERVICE)
-        tls = client_context([files.ca], files.certificate, files.private_key, alpn=["h2"])
+def _grow(cluster: Cluster) -> Iterator[dict[str, Endpoint]]:
+    """Starts the voters, and then one learner at a time. Yields the crypto ports of all nodes after each step."""
+    layout = cluster.layout
+    cluster.start()
+    with world_of(cluster) as world:
+        world.observer.wait_root(1)
+        world.payments.create_key("aes")
+    files = cluster.authority.issue(SERVICE)
+    tls = client_context([files.ca], files.certificate, files.private_key, alpn=["h2"])
+    for learner in (None, *layout.spare_nodes):
+        if learner:
+            cluster.add_node(learner)
+            with world_of(cluster) as world:
+                world.observer.wait_root(1, nodes=cluster.nodes)
         yield {
             node: Endpoint(crypto_address(layout, cluster.network, node), tls, [process.pid], grpc=True)
             for node, process in cluster.nodes.items()
@@ -128,18 +152,15 @@ def _measure(endpoints: Mapping[str, Endpoint], work: Work, seconds: float) -> d
     return dict(zip(endpoints, per_item, strict=True))
 
 
-def _summarise(work: Work, learners: int, runs: list[list[dict[str, Cost]]]) -> Row:
-    def add_rates(costs: Mapping[str, Cost]) -> float:
-        return sum(cost.per_s for cost in costs.values())
-
-    own = [run[learners] for run in runs]
+def _summarise(work: Work, earlier: list[Row], runs: list[dict[str, Cost]]) -> Row:
+    per_s = median(sum(cost.per_s for cost in costs.values()) for costs in runs)
     return Row(
         work.title,
-        learners,
-        median(map(add_rates, own)),
-        median(add_rates(run[learners]) / add_rates(run[0]) for run in runs),
-        median(sum(cost.per_s * cost.cpu_us / 1e6 for cost in costs.values()) for costs in own),
-        {node: median(costs[node].cpu_us for costs in own) for node in own[0]},
+        len(earlier),
+        per_s,
+        per_s / earlier[0].per_s if earlier else 1.0,
+        median(sum(cost.per_s * cost.cpu_us / 1e6 for cost in costs.values()) for costs in runs),
+        {node: median(costs[node].cpu_us for costs in runs) for node in runs[0]},
     )
 
 

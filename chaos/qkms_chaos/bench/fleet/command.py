@@ -13,8 +13,7 @@ from rich.console import Console
 from rich.table import Table
 
 from qkms.cli.parameters import Duration
-from qkms_chaos.bench.fleet.core_shares import MIN_SHARE, CannotLimit, Controller, find_controller
-from qkms_chaos.bench.fleet.nodes import NODES
+from qkms_chaos.bench.fleet.nodes import VOTERS
 from qkms_chaos.bench.fleet.run import (
     DOWN_S,
     EVENTS,
@@ -26,7 +25,10 @@ from qkms_chaos.bench.fleet.run import (
     bench_services,
 )
 from qkms_chaos.bench.fleet.services import Workload
+from qkms_chaos.bench.measure.core_shares import CannotLimit, Controller, find_controller, parse_share
+from qkms_dev.cluster.driver import JoinRefused
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
+from qkms_dev.cluster.layout import MAX_NODES
 
 DEFAULT_SHARE = Fraction(1, 10)
 _TITLES = {
@@ -36,24 +38,19 @@ _TITLES = {
 }
 
 
-def _parse_share(_: click.Context, __: click.Parameter, text: str | None) -> float | None:
-    if text is None:
-        return None
-    try:
-        share = float(Fraction(text))
-    except ValueError, ArithmeticError:
-        raise click.BadParameter(f"{text!r} is not a number such as 1/16 or 0.1") from None
-    if not MIN_SHARE <= share <= 1:
-        raise click.BadParameter(f"{text!r} must be between 1/{1 / MIN_SHARE:.0f} and 1")
-    return share
-
-
 @click.command("bench-services")
 @click.option("--services", type=click.IntRange(10), default=200, show_default=True, help="Number of services.")
 @click.option(
+    "--learners",
+    type=click.IntRange(0, MAX_NODES - VOTERS),
+    default=0,
+    show_default=True,
+    help="Number of learners, which the services' profiles do not list.",
+)
+@click.option(
     "--core-share",
     metavar="FRACTION",
-    callback=_parse_share,
+    callback=parse_share,
     help=f"The share of a core that each node gets. Less than 1 needs root.  [default: {DEFAULT_SHARE}; "
     "1 without root]",
 )
@@ -85,6 +82,7 @@ def _parse_share(_: click.Context, __: click.Parameter, text: str | None) -> flo
 @click.option("--json", "as_json", is_flag=True, help="Print the figures as JSON; progress goes to stderr.")
 def bench_services_command(
     services: int,
+    learners: int,
     core_share: float | None,
     events: tuple[str, ...],
     blocking: bool,
@@ -93,7 +91,7 @@ def bench_services_command(
     check: bool,
     as_json: bool,
 ) -> None:
-    """Measure what a fleet of services costs three nodes, and how it recovers.
+    """Measure what a fleet of services costs three voters and their learners, and how it recovers.
 
     Each service runs the real SDK. It watches a key, encrypts with a leased key every 5 s, and calls a node every
     10 s. Its users arrive at random, whatever the cluster does. Half of the services log in with a token.
@@ -117,16 +115,18 @@ def bench_services_command(
     examples:
       qkms-chaos bench-services
       qkms-chaos bench-services --services 150 --core-share 1/16 --event restart
+      qkms-chaos bench-services --services 400 --learners 6 --event steady
       qkms-chaos bench-services --services 250 --event start --blocking
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cgroups are removed
     progress = Console(stderr=True, soft_wrap=True, highlight=False)
     try:
         share, controller = _choose_share(core_share, progress)
-        plan = Plan(services, share, events or USUAL_EVENTS, seconds, timeout, Workload(is_blocking=blocking))
+        workload = Workload(is_blocking=blocking)
+        plan = Plan(services, share, events or USUAL_EVENTS, seconds, timeout, workload, learners)
         with tempfile.TemporaryDirectory(prefix="qkms-bench-") as folder:
             result = bench_services(Path(folder) / "cluster", plan, controller, progress.print)
-    except (*FAILURES, CannotLimit) as error:
+    except (*FAILURES, CannotLimit, JoinRefused) as error:
         exit_with_error(progress, error)
     if as_json:
         click.echo(json.dumps(asdict(result), indent=2))
@@ -173,8 +173,8 @@ def _choose_share(wanted: float | None, progress: Console) -> tuple[float, Contr
 
 
 def _build_table(result: ServicesResult, timeout_s: float) -> Table:
-    services = result.services
-    table = Table(f"{services:,} services with {result.client}", f"{NODES} nodes of {result.core_share:.3g} cores")
+    services, nodes = result.services, VOTERS + result.learners
+    table = Table(f"{services:,} services with {result.client}", f"{nodes} nodes of {result.core_share:.3g} cores")
     if result.core_share < 1:
         table.add_row("by extrapolation, on whole cores", f"{services / result.core_share:,.0f} services")
     for event, recovery in result.recoveries.items():
@@ -185,7 +185,7 @@ def _build_table(result: ServicesResult, timeout_s: float) -> Table:
         ("CPU in the steady state", result.cores),
     ):
         if cores is not None:
-            table.add_row(title, f"{cores:.3f} cores, {cores / NODES / result.core_share:.0%} busy")
+            table.add_row(title, f"{cores:.3f} cores, {cores / nodes / result.core_share:.0%} busy")
     if result.client_cores is not None:
         table.add_row("  leases", f"{result.renewed_per_s:,.1f} per second")
         table.add_row("  failed requests, lost watches", f"{result.refused}, {result.lost}")

@@ -1,4 +1,4 @@
-"""The cluster that a fleet uses: three real nodes on a share of a core each, its keys, and the services' profiles.
+"""The cluster that a fleet uses: real nodes on a share of a core each, its keys, and the services' profiles.
 
 It has no KMEs, because their simulation would take the processor from the services.
 """
@@ -14,11 +14,10 @@ from pathlib import Path
 
 import httpx
 import tomli_w
-from msgspec.structs import replace
 
 from qkms_chaos.bench.clients.pod_issuer import PodIssuer
-from qkms_chaos.bench.fleet.core_shares import CoreShares
 from qkms_chaos.bench.fleet.services import KEY, LEASED_KEY
+from qkms_chaos.bench.measure.core_shares import CoreShares
 from qkms_chaos.bench.measure.machine import cpu_s, memory
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import SERVICES, open_layout
@@ -26,11 +25,11 @@ from qkms_dev.cluster.logins import list_login_addresses
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import READY_TIMEOUT_S
-from qkms_dev.cluster.topology import full_mesh
+from qkms_dev.cluster.topology import mesh_without_kmes
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_dev.cluster.world import world_of
 
-NODES = 3
+VOTERS = 3
 SERVICE = "billing"
 """The name of all services, which is also the one that `PodIssuer` gives its pods."""
 METRICS_TIMEOUT_S = 30.0
@@ -127,12 +126,11 @@ class Nodes:
 
 
 @contextmanager
-def open_nodes(folder: Path, shares: CoreShares, lease_s: float) -> Iterator[Nodes]:
+def open_nodes(folder: Path, shares: CoreShares, lease_s: float, learners: int) -> Iterator[Nodes]:
     """Yields the nodes of a new cluster in `folder`, which has the services' keys and their issuer."""
-    mesh = full_mesh(NODES)
-    topology = replace(mesh, cluster=replace(mesh.cluster, root_policy="pqc_only"), kmes=[], links=[])
-    layout = open_layout(folder, services=(*SERVICES, SERVICE), topology=topology, declared=False)
-    metrics = dict(zip(layout.nodes, free_ports(NODES), strict=True))
+    topology = mesh_without_kmes(VOTERS + learners)
+    layout = open_layout(folder, None, (*SERVICES, SERVICE), learners, topology, declared=False)
+    metrics = dict(zip((node.id for node in topology.nodes), free_ports(VOTERS + learners), strict=True))
     log = {"served_calls": False}  # as `qkms-node init` sets it
     overrides = {node: {"metrics": {"listen": f"{HOST}:{port}"}, "log": log} for node, port in metrics.items()}
     with ExitStack() as stack:
@@ -146,4 +144,8 @@ def open_nodes(folder: Path, shares: CoreShares, lease_s: float) -> Iterator[Nod
             issuer.register(world.operator)
             world.operator.create_key(KEY)
             world.operator.create_key(LEASED_KEY, allow_leases=True, max_staleness=timedelta(seconds=lease_s))
+        for node in layout.spare_nodes:
+            cluster.add_node(node)
+        with world_of(cluster) as world:
+            world.observer.wait_root(1, nodes=cluster.nodes)
         yield Nodes(cluster, issuer, shares, list(metrics.values()))

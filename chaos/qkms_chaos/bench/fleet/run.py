@@ -6,11 +6,11 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from qkms_chaos.bench.fleet.core_shares import Controller, CoreShares
 from qkms_chaos.bench.fleet.health import Course
-from qkms_chaos.bench.fleet.nodes import NODES, Nodes, open_nodes
+from qkms_chaos.bench.fleet.nodes import VOTERS, Nodes, open_nodes
 from qkms_chaos.bench.fleet.processes import Fleet, open_fleet
 from qkms_chaos.bench.fleet.services import Query, Workload
+from qkms_chaos.bench.measure.core_shares import Controller, CoreShares
 from qkms_chaos.bench.measure.machine import cpu_s, describe
 from qkms_dev.cluster.waits import OnProgress
 
@@ -50,6 +50,7 @@ class Plan:
     steady_s: float
     timeout_s: float
     workload: Workload
+    learners: int = 0
 
 
 @dataclass(frozen=True)
@@ -94,6 +95,7 @@ class ServicesResult:
     core_share: float
     client: str
     machine: dict[str, str]
+    learners: int = 0
     recoveries: dict[str, Recovery] = field(default_factory=dict)
     bytes_per_service: float | None = None
     connect_ms: float | None = None
@@ -115,11 +117,11 @@ def bench_services(
 ) -> ServicesResult:
     """Runs the benchmark on a new cluster in `folder`. Without a `controller`, the plan must have whole cores."""
     client = "Client" if plan.workload.is_blocking else "AsyncClient"
-    result = ServicesResult(plan.services, plan.core_share, client, describe())
+    result = ServicesResult(plan.services, plan.core_share, client, describe(), plan.learners)
     with ExitStack() as stack:
         shares = stack.enter_context(closing(CoreShares(controller)))
-        on_progress(f"preparing {NODES} nodes and {plan.services:,} services")
-        nodes = stack.enter_context(open_nodes(folder, shares, plan.workload.lease_s))
+        on_progress(f"preparing {VOTERS + plan.learners} nodes and {plan.services:,} services")
+        nodes = stack.enter_context(open_nodes(folder, shares, plan.workload.lease_s, plan.learners))
         fleet = stack.enter_context(open_fleet(nodes.write_profiles(plan.services), plan.workload))
         for number, pid in enumerate(fleet.pipes):
             shares.limit(f"services-{number}", pid, 1.0)  # for the weight, which keeps other programs away
@@ -264,7 +266,8 @@ class _Run:
             course.add(counts * COUNT_S, self._fleet.count(self._query))
             if counts % REPORT_EVERY == 0:
                 before_s, used_s = used_s, self._nodes.read_cpu_s()
-                busy = (used_s - before_s) / (REPORT_EVERY * COUNT_S) / (NODES * self._nodes.share)
+                cores = (VOTERS + self._plan.learners) * self._nodes.share
+                busy = (used_s - before_s) / (REPORT_EVERY * COUNT_S) / cores
                 self._report(title, course, busy)
         self._is_well = course.is_well
         self._result.lag_s = max(self._result.lag_s, earlier.lag_s, course.total.lag_s)

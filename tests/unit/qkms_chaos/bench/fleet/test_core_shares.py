@@ -6,8 +6,8 @@ import pytest
 from click.testing import CliRunner
 
 from qkms_chaos.bench.fleet import command, core_shares
-from qkms_chaos.bench.fleet.core_shares import Controller, CoreShares, find_controller
 from qkms_chaos.bench.fleet.run import ServicesResult
+from qkms_chaos.bench.measure.core_shares import Controller, CoreShares, find_controller
 
 
 @pytest.fixture

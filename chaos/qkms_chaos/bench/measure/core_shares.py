@@ -3,8 +3,11 @@
 import errno
 import os
 from dataclasses import dataclass
+from fractions import Fraction
 from functools import partial
 from pathlib import Path
+
+import click
 
 from qkms_dev.cluster.waits import NotYet, wait_for
 
@@ -28,6 +31,19 @@ class Controller:
 
     folder: Path
     version: int
+
+
+def parse_share(_: click.Context, __: click.Parameter, text: str | None) -> float | None:
+    """The callback of an option `--core-share`."""
+    if text is None:
+        return None
+    try:
+        share = float(Fraction(text))
+    except ValueError, ArithmeticError:
+        raise click.BadParameter(f"{text!r} is not a number such as 1/16 or 0.1") from None
+    if not MIN_SHARE <= share <= 1:
+        raise click.BadParameter(f"{text!r} must be between 1/{1 / MIN_SHARE:.0f} and 1")
+    return share
 
 
 def find_controller() -> Controller:
