@@ -31,7 +31,7 @@ def test_every_kind_of_work_is_measured(tmp_path, monkeypatch):
     peer = installed()
     single, cluster = bench_api(tmp_path, Settings(seconds=0.02, repetitions=1, connections=4), peer)
     assert list(single)[:-4] == [*(work.title for work in WORK.values()), *sdk.ITEMS]
-    assert set(single[sdk.ENCRYPTIONS]) == {"qkms", *(["hvac"] if peer else [])}
+    assert set(single["batch of 500 encryptions"]) == {"qkms", *(["hvac"] if peer else [])}
     assert single["list the audit, per record"]["qkms"].ratio > 0
     for row in (single[work.title] for work in WORK.values()):
         assert set(row) == {TRANSIT, CRYPTO, *([PEER] if peer else [])}

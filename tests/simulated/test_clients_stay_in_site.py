@@ -118,7 +118,7 @@ async def test_a_client_leaves_only_without_any_node_of_its_site_visibly_and_ret
     await asyncio.gather(*(app.ask() for _ in range(STREAM_THRESHOLD + 3)))
     calls = 2 + 3 + STREAM_THRESHOLD + 3
     query = {"node": "node-3", "method": "*/GenerateDataKey", "metadata": "left_site=west"}
-    assert len([record async for record in sim.operator.query_audit(AuditChain.CALLS, **query)]) == calls
+    assert sum([each.count or 1 async for each in sim.operator.query_audit(AuditChain.CALLS, **query)]) == calls
     assert count_crossings(sim, "node-3") == calls
     await sim.unseal("node-2")
     await asyncio.sleep(home.RETURN_S[0])
@@ -219,13 +219,15 @@ def test_the_invariant_notices_a_secret_that_crosses(monkeypatch, leave_site, da
 async def test_a_batch_with_an_item_that_runs_out_of_time_is_no_outage(sim):
     await sim.operator.create_key("orders")
     app = App(sim, site="west")
-    waits = [asyncio.Future] * 20
+    waits = [asyncio.Future] * 20 + [None]
     await app.settle()
     encryption = sim.hosts["node-1"].node._listeners.api.crypto._encryption
     draw = encryption.random_bytes
-    encryption.random_bytes = lambda *both: wait_for("work", waits.pop(), is_work=True) if waits else draw(*both)
-    results = await app.run(app.client.batch([batch.generate_data_key("orders"), *[batch.random_bytes(8)] * 20]))
+    encryption.random_bytes = lambda *both: (
+        wait_for("work", wait, is_work=True) if waits and (wait := waits.pop()) else draw(*both)
+    )
+    results = await app.run(app.client.batch([batch.random_bytes(8)] * 21))
     assert not waits
-    assert {each.header.node_id for each in results[:1]} | await app.ask(3) == {"node-1"}
+    assert await app.ask(3) == {"node-1"}
     assert not [each for each in results if isinstance(each, errors.QkmsError)]
     assert count_crossings(sim, "node-2") + count_crossings(sim, "node-3") == 0

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.batch import Item
 from qkms_client.errors import QkmsError
-from qkms_client.flows.crypto import batch as flows
+from qkms_client.flows.crypto import listed
 
 
 class AsyncBatchCalls(AsyncRunner):
@@ -16,9 +16,8 @@ class AsyncBatchCalls(AsyncRunner):
 
         Args:
             items: The calls, built with the functions of `qkms_client.batch`.
-            timeout: Each call is retried as if it were made alone, until this many seconds after the start. A
-                message has up to 256 calls, and gets its first attempt even after that time, so a long batch may
-                take longer.
+            timeout: How many seconds a call is retried. A message has up to 1,000 calls, and the time begins again
+                after each one that has settled all of them, so a long batch may take longer.
 
         Returns:
             One result or error for each call, in order. A failed call does not affect the others. The error of a
@@ -33,4 +32,4 @@ class AsyncBatchCalls(AsyncRunner):
             >>> [type(result).__name__ for result in results]
             ['Encrypted', 'KeyNotFound']
         """
-        return await self._run(flows.run([item.flow(self._batch_shared, timeout) for item in items]))
+        return await self._run(listed.run(self._batch_shared, list(items), timeout))

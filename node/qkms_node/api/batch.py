@@ -1,17 +1,19 @@
 """Turns the items of one request into calls.
 
-Most of a small item's cost is its admission, not its cipher. So items of the same kind (`Operation.kind`) form a
-run: one call, whose handler gets the list of their requests. Each item still has its own result and audit record.
+Most of a small item's cost is its admission, not its cipher. So the items of a ListedCall, or of Vault's
+`batch_input`, that are of one kind (`Operation.kind`) form a run: one call, whose handler gets all of them. A run
+has one decision of the policy, and one audit record with its count.
 
-For example, a batch encrypts under the keys a, b, a, a, a, and the context of item 4 is too long. The first call
-serves items 1 and 3, and its run ends at item 4. The second call serves item 2. The third call is item 4, which
-fails as it would alone. The fourth call serves item 5.
+For example, five items encrypt under one key, and the context of item 3 is too long. The first call serves items 1
+and 2, and its run ends at item 3. The second call is item 3, which fails as it would alone. The third call serves
+items 4 and 5. Had the key been disabled, the first call's refusal would have ended all five.
 
 Only the first item of a run can fail or wait. A run also ends as soon as the ledger changes or the principal's
 turn is over, so a revocation stops a batch between any two items.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -21,12 +23,14 @@ from qkms_node.api.call import CALL_BYTES, AnyCall, Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.operations import Operation
 from qkms_node.audit.trail import Barrier, trail
-from qkms_node.errors import QkmsError
+from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.service.ledger.refusals import is_revisable
 
 QUEUED_ITEMS = 16
 """How many items of a batch wait in the work queue at once."""
 BARRIER_WAIT_S = 1.0
 """How long a batch pauses for its first read barrier, which then serves all its items."""
+_OF_ALL_ITEMS = frozenset({"PERMISSION_DENIED", "ALGORITHM_UNSUITABLE", "VERSION_LOST", "DEADLINE_EXCEEDED"})
 
 Item = tuple[Operation[Any, Any], Any, QkmsError | None]
 """An operation, its request if that could be decoded, and the error that refuses it before it runs."""
@@ -35,11 +39,19 @@ Item = tuple[Operation[Any, Any], Any, QkmsError | None]
 class _Kind:
     """The items of one kind that no call has taken yet, in the order of the batch."""
 
-    __slots__ = ("positions", "requests")
+    __slots__ = ("has_waited", "positions", "requests")
 
     def __init__(self) -> None:
         self.positions: list[int] = []
         self.requests: list[Any] = []
+        self.has_waited = False
+        """Whether the items have waited for the result of the first among them, and none was served since."""
+
+    def take(self, count: int) -> tuple[list[int], list[Any]]:
+        """Removes the next items, and returns their positions and requests."""
+        taken = self.positions[:count], self.requests[:count]
+        del self.positions[:count], self.requests[:count]
+        return taken
 
 
 class Batch:
@@ -95,35 +107,64 @@ class Batch:
         barrier = Barrier()
         has_waited_for_barrier = False
         queued: set[asyncio.Task[None]] = set()
-        for position, kind in enumerate(self._sort_by_kind()):
-            if not kind.positions or kind.positions[0] != position:
-                continue  # the run of an earlier item has served this one
-            call = self.build_call(position, waited_s)
-            call.join_batch(self.outer, barrier, kind.requests)
-            positions = [position]
-            is_unchanged = watch_ledger()
-            submit(call, partial(self._collect, positions))
-            later = _continue_run(call.take_later_responses(), is_unchanged, is_turn_over)
-            count = 1 + len(later)
-            call.later_requests = kind.requests[1:count]
-            positions += kind.positions[1:count]
-            for at, response in zip(positions[1:], later, strict=True):
-                self._results[at] = response
-            del kind.positions[:count], kind.requests[:count]
-
-            if call.task is not None:
-                self._waiting.append(call)
-                if call.is_work or is_tracing:
-                    queued.add(call.task)
-                if barrier.is_asked_for and not has_waited_for_barrier:
-                    await asyncio.wait([call.task], timeout=BARRIER_WAIT_S)
-                    has_waited_for_barrier = True
-                    waited_s = now_s() - begun_s
-            if len(queued) >= QUEUED_ITEMS:
-                _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
+        kinds = self._sort_by_kind()
+        while kinds:
+            awaited = []
+            for kind in kinds:
+                while kind.positions:
+                    call = self.build_call(kind.positions[0], waited_s)
+                    call.join_batch(self.outer, barrier, kind.requests)
+                    self._start_run(call, kind, submit, watch_ledger(), is_turn_over)
+                    if (task := call.task) is not None:
+                        self._waiting.append(call)
+                        if call.is_work or is_tracing:
+                            queued.add(task)
+                        if barrier.is_asked_for and not has_waited_for_barrier:
+                            await asyncio.wait([task], timeout=BARRIER_WAIT_S)
+                            has_waited_for_barrier = True
+                            waited_s = now_s() - begun_s
+                    if len(queued) >= QUEUED_ITEMS:
+                        _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
+                        waited_s = now_s() - begun_s
+                    elif is_turn_over():
+                        await asyncio.sleep(0)
+                    if call.task is not None and kind.positions and not (call.is_work or kind.has_waited):
+                        # The others would wait for the same: a fresh ledger, or the confirmation of a refusal.
+                        kind.has_waited = True
+                        awaited.append(call.task)
+                        break
+            if awaited:
+                await asyncio.wait(awaited)
                 waited_s = now_s() - begun_s
-            elif is_turn_over():
-                await asyncio.sleep(0)
+            kinds = [kind for kind in kinds if kind.positions]
+
+    def _start_run(
+        self,
+        call: AnyCall,
+        kind: _Kind,
+        submit: Callable[[AnyCall, Callable[[AnyCall], None]], None],
+        is_unchanged: Callable[[], bool],
+        is_turn_over: Callable[[], bool],
+    ) -> None:
+        """Submits the call for the next item of a kind, and gives it as many further items as it can serve."""
+
+        def share_error(_: object = None) -> None:
+            if call.error is not None and kind.positions and _concerns_all(call.error):
+                others, call.later_requests = kind.take(len(kind.positions))
+                positions.extend(others)
+
+        positions = kind.positions[:1]
+        submit(call, partial(self._collect, positions))
+        later = _continue_run(call.take_later_responses(), is_unchanged, is_turn_over)
+        positions[:], requests = kind.take(1 + len(later))
+        call.later_requests = requests[1:]
+        for at, response in zip(positions[1:], later, strict=True):
+            self._results[at] = response
+        if call.task is None:
+            kind.has_waited = False
+            share_error()
+        elif kind.positions:
+            call.task.add_done_callback(share_error)  # that comes after the call's end, and before its record
 
     async def wait_for_results(self) -> list[Any]:
         """Returns the response or QkmsError of each item, once the pipeline has delivered every call."""
@@ -138,16 +179,13 @@ class Batch:
             self._waiting.pop().cancel()
 
     def _sort_by_kind(self) -> list[_Kind]:
-        """Returns the kind of each item. An item that cannot be part of a run has a kind of its own."""
-        kinds: dict[Hashable, _Kind] = {}
-        of_items = []
+        """Returns the kinds of the items. An item that cannot be part of a run has a kind of its own."""
+        kinds: defaultdict[Hashable, _Kind] = defaultdict(_Kind)
         for position, (operation, request, error) in enumerate(self.items):
-            name = (operation, operation.kind(request)) if operation.kind and error is None else position
-            kind = kinds.get(name) or kinds.setdefault(name, _Kind())
+            kind = kinds[(operation, operation.kind(request)) if operation.kind and error is None else position]
             kind.positions.append(position)
             kind.requests.append(request)
-            of_items.append(kind)
-        return of_items
+        return list(kinds.values())
 
     def _collect(self, positions: list[int], call: AnyCall) -> None:
         """Takes the result of a delivered call, which has served the items at `positions`."""
@@ -159,6 +197,13 @@ class Batch:
         self._undelivered -= len(positions)
         if not self._undelivered and self._delivered is not None and not self._delivered.done():
             self._delivered.set_result(None)
+
+
+def _concerns_all(error: QkmsError) -> bool:
+    """Whether an error depends only on the caller, the key or the node, so that a like item would get it too."""
+    if isinstance(error, InvalidField):
+        return False
+    return is_revisable(error) or error.retry_after_s is not None or error.code in _OF_ALL_ITEMS
 
 
 def _continue_run(

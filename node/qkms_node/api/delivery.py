@@ -83,7 +83,7 @@ class Delivery:
             code = "OK" if call.error is None else call.error.code
             if call.error is None and call.outer is not None and call.outer.item_records is not None:
                 # The response leaves only with that of the outer call, so one sync serves both.
-                call.outer.item_records += call.take_records(now_ms, code, revision)
+                call.outer.add_item_records(call, call.take_records(now_ms, code, revision))
                 ready.append(call)
             elif audited is Audited.BEFORE_RESPONSE:
                 records += call.take_records(now_ms, code, revision)

@@ -142,7 +142,7 @@ def read_each[Request, Response](
     """Declares an operation whose handler takes a list of requests of one `kind`, and yields their responses.
 
     A single call is a list of one. The handler asks the guard and waits only before its first response, and the
-    audit records of all requests show those decisions. It may stop after any response, and then gets the remaining
+    audit record of all requests shows those decisions. It may stop after any response, and then gets the remaining
     requests in another call (`api.batch`). The function `kind` sees unchecked requests, and must not raise.
     """
     assert "kind" in options

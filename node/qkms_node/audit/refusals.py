@@ -61,7 +61,9 @@ class Refusals:
         alike = (principal, credential, record["method"], record["code"])
         if alike not in self._counted and len(self._counted) >= MOST // 2:  # one principal may have many tokens
             alike = (principal, "", record["method"], record["code"])
-        self._counted[alike if alike in self._counted or len(self._counted) < MOST else (OTHERS, "", "", "")] += 1
+        if alike not in self._counted and len(self._counted) >= MOST:
+            alike = (OTHERS, "", "", "")
+        self._counted[alike] += record.get("count", 1)
         return True
 
     def due(self, now_ms: int, at_once: bool = False) -> list[dict[str, Any]]:

@@ -319,7 +319,8 @@ class CryptoServiceServicer:
 
     def Batch(self, request, context):
         """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
-        separate call, and fails independently. Answers are in the order of the calls.
+        separate call, and fails independently. Answers are in the order of the calls. To send many items of one
+        method and key, use a ListedCall.
 
         Kind: batch, possibly with secrets.
         Action: none; each call in it requires its own action.

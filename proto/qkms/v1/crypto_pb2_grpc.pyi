@@ -198,7 +198,8 @@ class CryptoServiceStub:
     """
     Batch: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.BatchRequest, _crypto_pb2.BatchResponse]
     """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
-    separate call, and fails independently. Answers are in the order of the calls.
+    separate call, and fails independently. Answers are in the order of the calls. To send many items of one
+    method and key, use a ListedCall.
 
     Kind: batch, possibly with secrets.
     Action: none; each call in it requires its own action.
@@ -368,7 +369,8 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     """
     Batch: _aio.UnaryUnaryMultiCallable[_crypto_pb2.BatchRequest, _crypto_pb2.BatchResponse]  # type: ignore[assignment]
     """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
-    separate call, and fails independently. Answers are in the order of the calls.
+    separate call, and fails independently. Answers are in the order of the calls. To send many items of one
+    method and key, use a ListedCall.
 
     Kind: batch, possibly with secrets.
     Action: none; each call in it requires its own action.
@@ -625,7 +627,8 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.BatchResponse, _abc.Awaitable[_crypto_pb2.BatchResponse]]:
         """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
-        separate call, and fails independently. Answers are in the order of the calls.
+        separate call, and fails independently. Answers are in the order of the calls. To send many items of one
+        method and key, use a ListedCall.
 
         Kind: batch, possibly with secrets.
         Action: none; each call in it requires its own action.

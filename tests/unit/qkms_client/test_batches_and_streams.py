@@ -259,3 +259,54 @@ async def test_calls_on_a_broken_stream_move_to_another_node(cluster: ScriptedCl
 
 def drawn(request: Any, number: int) -> pb.RandomBytesResponse:
     return pb.RandomBytesResponse(header=header(), data=b"node")
+
+
+async def test_every_method_gives_its_items_the_results_of_single_calls(client):
+    index = await client.create_key("index", algorithm="HMAC_SHA256", allow_older_versions=True)
+    kem = await client.create_key("kem", algorithm="ML_KEM_768")
+    rotated = await client.create_key("rotated")
+    old = await client.encrypt(rotated, b"old", aad=b"0")
+    for key in (index, rotated):
+        await client.rotate_key(key)
+    values = [b"", b"a", bytes(65_536)]
+    contexts = [{"all": "same", "row": str(number)} for number in range(3)]
+
+    for method, key in (("mac", index), ("mac_all_versions", index), ("sign", "signing")):
+        made = await client.batch(getattr(batch, method)(key, each) for each in values)
+        assert made == [await getattr(client, method)(key, each) for each in values]
+    assert all(await client.batch(batch.verify("signing", *pair) for pair in zip(values, made, strict=True)))
+    tag = await client.mac(index, b"a")
+    assert [*map(bool, await client.batch(batch.verify_mac(index, each, tag) for each in values))] == [0, 1, 0]
+
+    derived = await client.batch(batch.derive_key(rotated, each, length=20) for each in contexts)
+    assert [each.key for each in derived] == [
+        (await client.derive_key(rotated, c, length=20)).key for c in contexts
+    ]
+    data_keys = await client.batch(batch.generate_data_key(rotated, context=each) for each in contexts)
+    for each, context in zip(data_keys, contexts, strict=True):
+        assert (await client.decrypt(rotated, each.ciphertext, context=context)).plaintext == each.plaintext
+
+    [new, _] = await client.batch([batch.encrypt(rotated, b"new", aad=b"1"), batch.encrypt(rotated, b"")])
+    mixed = [(old.ciphertext, b"0"), (new.ciphertext, b"1")] * 2
+    opened = await client.batch(batch.decrypt(rotated, each, aad=aad) for each, aad in mixed)
+    assert [(each.plaintext, each.version) for each in opened] == [(b"old", 1), (b"new", 2)] * 2
+    moved = await client.batch(batch.rewrap(rotated, each, aad=aad) for each, aad in mixed)
+    assert [(each.source_version, each.version) for each in moved] == [(1, 2), (2, 2)] * 2
+
+    made = await client.batch([batch.encapsulate(kem)] * 3)
+    secrets = await client.batch(batch.decapsulate(kem, each) for each in made)
+    assert [each.shared_secret for each in secrets] == [each.shared_secret for each in made]
+    assert len({each.shared_secret for each in made}) == 3
+
+
+async def test_bad_and_oversized_items_affect_no_other(client):
+    good = (await client.encrypt("payments", b"x")).ciphertext
+    given = [good + b"!" * (number % 400 == 7) for number in range(2_000)]
+    with calls_at_the_node() as methods:
+        results = await client.batch(batch.decrypt("payments", each) for each in given)
+    assert [isinstance(each, CiphertextRejected) for each in results] == [each != good for each in given]
+    assert methods.count("CryptoService/Batch") == 2
+
+    sizes = [60_000] * 40 + [65_537, 600_000, 1]
+    results = await client.batch(batch.encrypt("payments", bytes(size)) for size in sizes)
+    assert [getattr(each, "reason", "") for each in results] == [""] * 40 + ["PLAINTEXT_TOO_LARGE"] * 2 + [""]

@@ -20,6 +20,7 @@ from qkms.pki.development import Identity
 from qkms_client import AsyncClient, RateLimit, Rule, batch, load_profile
 from qkms_client.errors import QkmsError
 from qkms_client.flows.crypto import batch as flows
+from qkms_client.flows.crypto import item_lists
 from qkms_client.transport.flow import Pause, Receive, Send
 from qkms_dev.cluster.waits import patient
 from qkms_node.config import sections
@@ -82,6 +83,7 @@ class Service:
 @pytest.fixture
 async def service(tmp_path, monkeypatch):
     monkeypatch.setattr(flows, "MAX_BATCH_CALLS", MESSAGE_CALLS)
+    monkeypatch.setattr(item_lists, "MAX_BATCH_ITEMS", MESSAGE_CALLS)
     for module in ("base_client", "identity.credentials"):
         monkeypatch.setattr(f"qkms_client.transport.{module}.CHECK_INTERVAL_S", 0.0)
     rules = (sections.Rule((ALICE.uri,), ("*",), keys=("*",)),)

@@ -9,11 +9,12 @@ import base64
 import hmac
 import os
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
+from itertools import batched
 from typing import Any
 
 from qkms_chaos.bench.api.steps import OURS, Loads, repeat_step
@@ -29,9 +30,21 @@ ROWS = 500
 
 SINGLE = "one encryption"
 NEW_CLIENT = "one encryption with a new client"
-ENCRYPTIONS = f"batch of {BATCH_ITEMS} encryptions"
-DECRYPTIONS = f"batch of {BATCH_ITEMS} decryptions"
-DERIVED_KEYS = f"batch of {BATCH_ITEMS} derived keys"
+_SIZES = ((8, 256), (BATCH_ITEMS, 256), (500, 256))
+BATCHES = {
+    f"batch of {count} {work}{'' if size == len(DATA) else f' of {size:,} bytes'}": (work, count, size)
+    for work, sizes in {
+        "encryptions": (*_SIZES, (5_000, 16), (BATCH_ITEMS, 16_384)),
+        "decryptions": _SIZES,
+        "derived keys": _SIZES,
+        "encryptions with contexts": _SIZES,
+        "signatures": _SIZES[-1:],
+    }.items()
+    for count, size in sizes
+}
+"""The work of each batch, the number of its items, and the bytes of each."""
+_MOST_IN_VAULT = 1_000
+"""A longer batch takes several requests to Vault, which limits the JSON of one."""
 CONCURRENT = f"{TASKS} async tasks"
 LEASED = "encryption with a leased key"
 COLUMN = "insert and read an encrypted column"
@@ -40,14 +53,13 @@ ORM_ROWS = {"insert and read one object of the ORM": 1, "insert and read 100 obj
 ITEMS = {
     SINGLE: 1,
     NEW_CLIENT: 1,
-    **dict.fromkeys((ENCRYPTIONS, DECRYPTIONS, DERIVED_KEYS), BATCH_ITEMS),
+    **{title: count for title, (_, count, _) in BATCHES.items()},
     CONCURRENT: TASKS * CALLS_PER_TASK,
     **dict.fromkeys((LEASED, COLUMN, INDEXED), ROWS),
     **ORM_ROWS,
 }
 """How many items one step of each row has."""
 
-_RECORDS = [f"record-{number}" for number in range(BATCH_ITEMS)]
 _Steps = dict[str, Callable[[], object]]
 
 
@@ -80,8 +92,18 @@ def _use_sdk(stack: ExitStack, runner: asyncio.Runner, profile: Profile) -> _Ste
     leased = kms.leased_key("leased")
     ciphertext = kms.encrypt("aes", DATA).ciphertext
 
-    def send(items: Iterable[batch.Item[Any]]) -> None:
-        for result in kms.batch(list(items)):
+    build: dict[str, Callable[[bytes, str], batch.Item[Any]]] = {
+        "encryptions": lambda data, _: batch.encrypt("aes", data),
+        "decryptions": lambda *_: batch.decrypt("aes", ciphertext),
+        "derived keys": lambda _, record: batch.derive_key("aes", {"record": record}),
+        "encryptions with contexts": lambda data, record: batch.encrypt(
+            "derived", data, context={"record": record}
+        ),
+        "signatures": lambda data, _: batch.sign("p256", data),
+    }
+
+    def send(work: str, data: bytes, records: list[str]) -> None:
+        for result in kms.batch([build[work](data, record) for record in records]):
             if isinstance(result, QkmsError):
                 raise CallsRefused(f"an item of a batch failed: {result}")
 
@@ -92,9 +114,7 @@ def _use_sdk(stack: ExitStack, runner: asyncio.Runner, profile: Profile) -> _Ste
     steps: _Steps = {
         SINGLE: lambda: kms.encrypt("aes", DATA),
         NEW_CLIENT: call_once,
-        ENCRYPTIONS: lambda: send(batch.encrypt("aes", DATA) for _ in _RECORDS),
-        DECRYPTIONS: lambda: send(batch.decrypt("aes", ciphertext) for _ in _RECORDS),
-        DERIVED_KEYS: lambda: send(batch.derive_key("aes", {"record": each}) for each in _RECORDS),
+        **_list_batches(send),
         CONCURRENT: lambda: runner.run(_call_in_tasks(lambda: concurrent.encrypt("aes", DATA))),
         LEASED: lambda: [leased.encrypt(DATA, context={"tenant": "acme"}) for _ in range(ROWS)],
     }
@@ -104,6 +124,13 @@ def _use_sdk(stack: ExitStack, runner: asyncio.Runner, profile: Profile) -> _Ste
         steps[INDEXED] = _use_table(stack, "ours_indexed", column(index_key="index"), reads=False)
         steps |= _use_orm(stack, "our_objects", column())
     return steps
+
+
+def _list_batches(send: Callable[[str, bytes, list[str]], None]) -> _Steps:
+    return {
+        title: partial(send, work, os.urandom(size), [f"record-{number}" for number in range(count)])
+        for title, (work, count, size) in BATCHES.items()
+    }
 
 
 def _connect_hvac(stack: ExitStack, vault: Vault) -> Any:
@@ -123,24 +150,33 @@ def _use_hvac(stack: ExitStack, vault: Vault) -> _Steps:
         with ExitStack() as own:
             _connect_hvac(own, vault).secrets.transit.encrypt_data("aes", _encode(DATA))
 
-    def decrypt() -> list[bytes]:
-        response = transit.decrypt_data("aes", batch_input=[{"ciphertext": ciphertext} for _ in _RECORDS])
-        return [base64.b64decode(each["plaintext"]) for each in response["data"]["batch_results"]]
+    # For each work: the path, an item, and the field of a result that a program would decode.
+    requests: dict[str, tuple[str, Callable[[bytes, str], dict[str, str]], str]] = {
+        "encryptions": ("encrypt/aes", lambda data, _: {"plaintext": _encode(data)}, ""),
+        "decryptions": ("decrypt/aes", lambda *_: {"ciphertext": ciphertext}, "plaintext"),
+        # Vault derives no keys for its callers, so they take HMACs.
+        "derived keys": ("hmac/hmac", lambda _, record: {"input": _encode(record.encode())}, "hmac"),
+        "encryptions with contexts": (
+            "encrypt/derived",
+            lambda data, record: {"plaintext": _encode(data), "context": _encode(record.encode())},
+            "",
+        ),
+        "signatures": ("sign/p256", lambda data, _: {"input": _encode(data)}, ""),
+    }
 
-    def derive() -> list[bytes]:
-        """Vault derives no keys for its callers, so they take HMACs."""
-        items = [{"input": _encode(each.encode())} for each in _RECORDS]
-        response = client.write_data("transit/hmac/hmac", data={"batch_input": items})
-        return [base64.b64decode(each["hmac"].rpartition(":")[2]) for each in response["data"]["batch_results"]]
+    def send(work: str, data: bytes, records: list[str]) -> None:
+        path, build, decoded = requests[work]
+        for part in batched(records, _MOST_IN_VAULT, strict=False):
+            response = client.write_data(
+                f"transit/{path}", data={"batch_input": [build(data, each) for each in part]}
+            )
+            for result in response["data"]["batch_results"] if decoded else ():
+                base64.b64decode(result[decoded].rpartition(":")[2])
 
     return {
         SINGLE: lambda: transit.encrypt_data("aes", _encode(DATA)),
         NEW_CLIENT: call_once,
-        ENCRYPTIONS: lambda: transit.encrypt_data(
-            "aes", batch_input=[{"plaintext": _encode(DATA)} for _ in _RECORDS]
-        ),
-        DECRYPTIONS: decrypt,
-        DERIVED_KEYS: derive,
+        **_list_batches(send),
     }
 
 

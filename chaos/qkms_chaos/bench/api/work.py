@@ -5,6 +5,7 @@ import secrets
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import repeat
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -14,6 +15,7 @@ from qkms_chaos.bench.measure.load import Request, post
 
 DATA = bytes(range(256))
 BATCH_ITEMS = 64
+LONG_ITEMS = 500
 _BASE64 = base64.b64encode(DATA).decode()
 CONTEXT = secrets.token_hex(12)
 """Stands for the context, and is replaced in each call. Hexadecimal digits are valid base64."""
@@ -66,6 +68,12 @@ def vary(request: Request) -> Iterator[Request]:
     return ((head, before + secrets.token_hex(12).encode() + after) for _ in repeat(None))
 
 
+def _list_items(call: pb.CryptoCall, **lists: Any) -> pb.BatchRequest:
+    """Returns a batch of one ListedCall. The first list gives the number of its items."""
+    listed = pb.ListedCall(call=call, count=len(next(iter(lists.values()))), lists=pb.ItemLists(**lists))
+    return pb.BatchRequest(calls=[pb.CryptoCall(listed=listed)])
+
+
 _ENCRYPT = pb.EncryptRequest(name="keys/aes", plaintext=DATA)
 _CONTEXTS = [secrets.token_hex(12) for _ in range(BATCH_ITEMS)]
 """Every batch has the same ones: neither server keeps the key of a context beyond the next item."""
@@ -100,16 +108,25 @@ WORK = {
         "encrypt/aes",
         {"batch_input": [{"plaintext": _BASE64}] * BATCH_ITEMS},
         "Batch",
-        pb.BatchRequest(calls=[pb.CryptoCall(encrypt=_ENCRYPT)] * BATCH_ITEMS),
+        _list_items(pb.CryptoCall(encrypt=pb.EncryptRequest(name="keys/aes")), plaintext=[DATA] * BATCH_ITEMS),
         BATCH_ITEMS * (len(DATA) + 28),
         BATCH_ITEMS,
+    ),
+    "long-batch": Work(
+        f"batch of {LONG_ITEMS}, per item",
+        "encrypt/aes",
+        {"batch_input": [{"plaintext": _BASE64}] * LONG_ITEMS},
+        "Batch",
+        _list_items(pb.CryptoCall(encrypt=pb.EncryptRequest(name="keys/aes")), plaintext=[DATA] * LONG_ITEMS),
+        LONG_ITEMS * (len(DATA) + 28),
+        LONG_ITEMS,
     ),
     "batch-p256": Work(
         f"batch of {BATCH_ITEMS} signatures, P-256",
         "sign/p256",
         {"batch_input": [{"input": _BASE64}] * BATCH_ITEMS},
         "Batch",
-        pb.BatchRequest(calls=[pb.CryptoCall(sign=pb.SignRequest(name="keys/p256", message=DATA))] * BATCH_ITEMS),
+        _list_items(pb.CryptoCall(sign=pb.SignRequest(name="keys/p256")), message=[DATA] * BATCH_ITEMS),
         BATCH_ITEMS * 64,
         BATCH_ITEMS,
     ),
@@ -118,13 +135,10 @@ WORK = {
         "encrypt/derived",
         {"batch_input": [{"plaintext": _BASE64, "context": context} for context in _CONTEXTS]},
         "Batch",
-        pb.BatchRequest(
-            calls=[
-                pb.CryptoCall(
-                    encrypt=pb.EncryptRequest(name="keys/derived", plaintext=DATA, context={"record": each})
-                )
-                for each in _CONTEXTS
-            ]
+        _list_items(
+            pb.CryptoCall(encrypt=pb.EncryptRequest(name="keys/derived")),
+            plaintext=[DATA] * BATCH_ITEMS,
+            context={"record": pb.ContextValues(values=_CONTEXTS)},
         ),
         BATCH_ITEMS * (len(DATA) + 28),
         BATCH_ITEMS,

@@ -58,6 +58,17 @@ class SignatureOptions:
         """Converts the options to the protocol's message."""
         return pb.P1363 if self.p1363 else pb.SIGNATURE_ENCODING_UNSPECIFIED
 
+    @property
+    def input(self) -> str:
+        """The field of a request that has what is signed."""
+        return "digest" if self.digested else "message"
+
+    def list_fields(self, version: int) -> tuple[tuple[str, object], ...]:
+        """Returns the fields that like items of a batch share, as `item_lists.Kind.options`."""
+        fields = ("version", version), ("context", bytes(self.context)), ("encoding", self.encoding)
+        parameters = self.parameters
+        return fields if parameters is None else (*fields, ("parameters", parameters.SerializeToString()))
+
 
 def sign(
     shared: SharedState,
@@ -76,7 +87,7 @@ def sign(
         encoding=options.encoding,
         parameters=options.parameters,
     )
-    _set_input(request, message, options)
+    setattr(request, options.input, bytes(message))
     response = yield from call(shared, request, pb.SignResponse, consistency=consistency, timeout=timeout)
     return decode.signature(response)
 
@@ -101,7 +112,7 @@ def verify(
         parameters=options.parameters,
         signature=signature.signature if isinstance(signature, Signature) else bytes(signature),
     )
-    _set_input(request, message, options)
+    setattr(request, options.input, bytes(message))
     response = yield from call(shared, request, pb.VerifyResponse, consistency=consistency, timeout=timeout)
     return decode.verification(response)
 
@@ -163,13 +174,6 @@ def get_public_key(
     request = pb.GetPublicKeyRequest(name=key_name(key), version=version or 0)
     response = yield from call(shared, request, pb.GetPublicKeyResponse, consistency=consistency, timeout=timeout)
     return decode.public_key(response, request.name)
-
-
-def _set_input(request: pb.SignRequest | pb.VerifyRequest, message: Octets, options: SignatureOptions) -> None:
-    if options.digested:
-        request.digest = bytes(message)
-    else:
-        request.message = bytes(message)
 
 
 def encapsulate(

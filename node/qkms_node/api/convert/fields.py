@@ -107,8 +107,14 @@ def sae_id(field: str, value: str) -> str:
     return value
 
 
+class CheckedContext(dict[str, str]):
+    """A context that `context` has accepted, so that the items that share it need no check."""
+
+
 def context(value: Mapping[str, str]) -> dict[str, str]:
     """An encryption context within its limits."""
+    if type(value) is CheckedContext:
+        return value
     if not value:
         return {}
     try:

@@ -210,9 +210,8 @@ class _Reading:
             versions = tuple(f"keys/{key_id}/versions/0" for key_id in list_used_keys(fields))
         if versions:
             record = {"time_ms": fields.time_ms, "versions": versions, "principal": fields.principal}
-            self.tally.add(
-                record | {"method": fields.method, "code": fields.code, "decisions": fields.decisions}, 1
-            )
+            record |= {"method": fields.method, "code": fields.code, "decisions": fields.decisions}
+            self.tally.add(record | {"count": fields.count})
 
 
 def _list_rows(tally: Tally) -> Iterator[Addition]:

@@ -41,8 +41,8 @@ class Macs(KeyUseCases):
 
     def mac_all(
         self, principal: str, key_id: str, messages: Iterable[bytes], wanted: Consistency | None
-    ) -> tuple[Iterator[list[tuple[bytes, VersionRecord]]], Consistency]:
-        """Computes the MACs that an index may hold for each message, newest first.
+    ) -> tuple[Iterator[tuple[bytes, ...]], list[VersionRecord], Consistency]:
+        """Computes the MACs that an index may hold for each message, and returns their versions, newest first.
 
         Fails if one of the versions cannot be used: without its MAC, a search would silently miss rows. The
         primary version must be able to protect, because writers store its MAC.
@@ -55,8 +55,8 @@ class Macs(KeyUseCases):
             if error.code.startswith("VERSION_"):
                 self._versions.stopped_searches.note(key_id)
             raise
-        macs = ([(_compute_mac(used, data, ""), used.version) for used in searched] for data in messages)
-        return macs, effective
+        macs = (tuple([_compute_mac(used, data, "") for used in searched]) for data in messages)
+        return macs, [used.version for used in searched], effective
 
     def _load_searched(
         self, principal: str, selection: Selection, wanted: Consistency | None

@@ -506,7 +506,8 @@ async def test_a_batch_is_the_first_call_to_a_remembered_member(
     await cluster.stop("node-1")
     header = advertised.make_header("node-2")
     answer = crypto_pb2.CryptoAnswer(encrypt=crypto_pb2.EncryptResponse(header=header, version=7))
-    response = crypto_pb2.BatchResponse(header=header, answers=[answer] * 2)
+    parts = [{"positions": [at], "answer": answer, "lists": {"ciphertext": [b""]}} for at in range(2)]
+    response = crypto_pb2.BatchResponse(header=header, answers=[{"listed": {"parts": parts}}])
     cluster.nodes["node-2"].on("CryptoService/Batch", crypto_pb2.BatchRequest, lambda *_: response)
     results = await open_sdk(load_profile(path))("batch", [batch.encrypt("k", b"")] * 2)
     assert [result.version for result in results] == [7, 7]

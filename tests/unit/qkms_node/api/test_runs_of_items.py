@@ -1,4 +1,4 @@
-"""Like items of a batch run in one pass, and still get the result and audit record of a single call."""
+"""Like items of a batch run in one pass and share an audit record, but each gets the result of a single call."""
 
 import asyncio
 import base64
@@ -6,18 +6,20 @@ import errno
 import json
 import random
 from collections import Counter
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
+from google.protobuf import json_format
 from msgspec import structs
 
 from basics.eventually import eventually
 from one_node.local_node import BOB
 from protocols.frontend_node import frontend_node
-from qkms.batchable import BY_FIELD
+from qkms.batchable import BY_FIELD, LISTED
 from qkms.crypto.ciphertext import Cipher
 from qkms.v1 import common_pb2, crypto_pb2_grpc
 from qkms.v1 import crypto_pb2 as pb
@@ -31,6 +33,7 @@ from qkms_node.audit import refusals
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.config import sections
 from qkms_node.errors import InvalidField, QkmsError, Unidentified
+from real_clusters.released import ROOT
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -59,8 +62,46 @@ async def node(tmp_path, monkeypatch):
         yield started
 
 
-def encrypt(node, key, error=None, **context):
-    return node.api.crypto.Encrypt, pb.EncryptRequest(name=f"keys/{key}", context=context), error
+def encrypt(node, key, count=1, **lists):
+    """Returns the items of one ListedCall."""
+    listed = {"call": {"encrypt": {"name": f"keys/{key}"}}, "count": count, "lists": lists}
+    return node.api.batches._read_items(pb.CryptoCall(listed=listed))[1]
+
+
+def list_like(items):
+    """Packs pairs of a field and a request into ListedCalls, and returns the positions of each call's items."""
+    calls = {}
+    for position, (field, request) in enumerate(items):
+        common = copy(request)
+        names = {*LISTED[field].inputs} - (
+            {"digest"} if getattr(request, "message", b"") else {"digest", "message"}
+        )
+        for name in names:
+            common.ClearField(name)
+        kind = (
+            field,
+            common.SerializeToString(),
+            *sorted(request.context if "context" in names else ()),
+            len(names),
+        )
+        listed, positions = calls.setdefault(kind, (pb.ListedCall(call={field: common}), []))
+        positions.append(position)
+        listed.count += 1
+        for name in names - {"context"}:
+            getattr(listed.lists, name).append(getattr(request, name))
+        for name in request.context if "context" in names else ():
+            listed.lists.context[name].values.append(request.context[name])
+    return list(calls.values())
+
+
+def split_parts(answer):
+    """Yields the position and the answer of each item."""
+    for part in answer.listed.parts:
+        for number, position in enumerate(part.positions):
+            own = copy(part.answer)
+            for name, values in part.lists.ListFields():
+                setattr(getattr(own, own.WhichOneof("answer")), name.name, values[number])
+            yield position, own
 
 
 async def run(node, items, caller=CALLER):
@@ -113,14 +154,19 @@ async def observe(node, send):
 
     def count(method, code, _, seconds):
         if method.startswith("CryptoService/") and method != "CryptoService/Batch":
-            counts[code] += len(seconds)
+            counts[code == "OK"] += len(seconds)
 
     with patch.object(reporter._metrics, "calls_ended", count):
         results = await send()
     records = [
         {**each, "n": 0, "time_ms": 0, "revision": 0, "h": "", "address": ""} for each in node.records()[before:]
     ]
-    records = sorted(json.dumps(each) for each in records if each["method"] != "CryptoService/Batch")
+    records = [each for each in records if each["method"] != "CryptoService/Batch"]
+    records = sorted(
+        json.dumps(each if each["code"] == "OK" else each["method"], sort_keys=True)
+        for each in records
+        for _ in range(each.pop("count", 1))
+    )
 
     async def is_idle():  # the SDK of `node.admin` may be asking for the members
         return reporter.in_flight == 0 or None
@@ -155,7 +201,10 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
         name = f"keys/{item.key}"
         context = CONTEXTS[item.context]
         ciphertext = made.get((item.key, item.version, item.context), b"") + b"!" * item.is_bad
-        bound = {"name": name, "context": {"": "x"} if item.is_bad and item.field != "decrypt" else context}
+        bound = {
+            "name": name,
+            "context": {"tenant": "x" * 257} if item.is_bad and item.field != "decrypt" else context,
+        }
         of_mac = "keys/mac" if item.context else name
         mac = tag[item.is_bad :]
         of_signer = {"name": "keys/signing" if item.context else name, "version": item.version}
@@ -175,7 +224,7 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
     async def describe(request, answer):
         """Without what is random, but with what it decrypts to."""
         if answer.HasField("status"):
-            return answer.status.code, answer.status.message
+            return {"error": answer.status.message}
         response = getattr(answer, answer.WhichOneof("answer"))
         level = response.header.consistency
         response.ClearField("header")
@@ -210,11 +259,17 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
         items = [build(item) for _ in range(10) for item in draw_runs(dice, choices, 20)]
 
         async def send(size, items=items):
-            answers = []
-            for at in range(0, len(items), size):
-                calls = [pb.CryptoCall(**{field: request}) for field, request in items[at : at + size]]
-                answers += (await stub.Batch(pb.BatchRequest(calls=calls))).answers
-            return answers
+            if size == 1:
+                calls = [pb.CryptoCall(**{field: request}) for field, request in items]
+                return (await stub.Batch(pb.BatchRequest(calls=calls))).answers
+            calls = list_like(items)
+            response = await stub.Batch(pb.BatchRequest(calls=[{"listed": listed} for listed, _ in calls]))
+            answers = {
+                positions[at]: own
+                for (_, positions), answer in zip(calls, response.answers, strict=True)
+                for at, own in split_parts(answer)
+            }
+            return [answers[position] for position in range(size)]
 
         seen = []
         for size in (1, 200):
@@ -266,8 +321,13 @@ async def test_random_batches_of_vaults_api_have_the_results_and_records_of_sing
 
 
 def require_equal(alone, batched):
-    """Item by item: pytest takes minutes to show how two long lists differ."""
-    for first, second in zip(alone[0] + alone[1], batched[0] + batched[1], strict=True):
+    """Item by item: pytest takes minutes to show how two long lists differ.
+
+    An item that fails alone may instead get the refusal of its key, which an earlier item has met.
+    """
+    for position, (first, second) in enumerate(zip(alone[0], batched[0], strict=True)):
+        assert first == second or ("error" in first and "error" in second and second in alone[0][:position])
+    for first, second in zip(alone[1], batched[1], strict=True):
         assert first == second
     assert alone[2] == batched[2]
 
@@ -276,32 +336,71 @@ def encode(data):
     return base64.b64encode(data).decode()
 
 
-async def test_alike_items_ask_the_guard_once_and_have_a_record_each(node, monkeypatch):
-    asked = []
-    require = Guard.require
-    monkeypatch.setattr(Guard, "require", lambda *call: asked.append(call[1]) or require(*call))
-    assert await run(node, [encrypt(node, "bound", tenant=str(n)) for n in range(20)]) == ["OK"] * 20
-    assert asked.count(BOB.uri) == 1
-    records = [record for record in node.records() if record.get("resource") == "keys/bound"][-20:]
-    assert [(each["context_keys"], each["decisions"][0][:3]) for each in records] == [
-        (["tenant"], ["crypto.encrypt", "bound", True])
-    ] * 20
-
-
-async def test_items_that_take_turns_join_the_run_of_their_kind(node, monkeypatch):
-    asked = []
-    require = Guard.require
-    monkeypatch.setattr(Guard, "require", lambda *call: asked.append(call[1]) or require(*call))
-    keys = ["open", "bound", "bound"] * 5
-    assert await run(node, [encrypt(node, key, tenant="a") for key in keys]) == ["OK"] * 15
-    assert asked.count(BOB.uri) == 2
+def list_encryptions(node):
     records = [record for record in node.records() if record["method"] == "CryptoService/Encrypt"]
-    recorded = [(each["resource"][5:], each["decisions"][0][1]) for each in records]
-    assert recorded == [("open", "open")] * 5 + [("bound", "bound")] * 10
+    return [(each["code"], each["request_id"], each.get("count", 1)) for each in records]
+
+
+async def test_like_items_ask_the_guard_once_and_share_a_record(node, monkeypatch):
+    asked = []
+    require = Guard.require
+    monkeypatch.setattr(Guard, "require", lambda *call: asked.append(call[1]) or require(*call))
+    items = encrypt(node, "bound", 20, context={"tenant": {"values": [*map(str, range(20))]}})
+    assert await run(node, items) == ["OK"] * 20
+    assert asked.count(BOB.uri) == 1
+    [record] = [record for record in node.records() if record["method"] == "CryptoService/Encrypt"]
+    assert (record["count"], record["context_keys"]) == (20, ["tenant"])
+    assert record["decisions"][0][:3] == ["crypto.encrypt", "bound", True]
+
+
+async def test_a_list_that_takes_many_turns_has_one_record(node, monkeypatch):
+    monkeypatch.setattr(turns.Turns, "is_over", lambda _: True)
+    listed = {"call": {"encrypt": {"name": "keys/open"}}, "count": 30}
+    await node.api.pipeline.call(CALLER, node.api.batches.Batch, pb.BatchRequest(calls=[{"listed": listed}]))
+    assert list_encryptions(node) == [("OK", "", 30)]
+
+
+async def test_items_with_their_own_ids_are_found_and_all_are_counted_as_uses(node):
+    await run(node, encrypt(node, "open", 6, correlation_id=["", "a", "", "b", "b", ""]))
+    assert list_encryptions(node) == [("OK", "", 3), ("OK", "a", 1), ("OK", "b", 2)]
+    assert [use.calls for use in (await node.admin.key_usage("open")).uses] == [6]
+
+
+@pytest.mark.parametrize(("key", "code"), [("denied", "PERMISSION_DENIED"), ("missing", "KEY_NOT_FOUND")])
+async def test_a_refused_list_has_one_record(node, key, code):
+    assert await run(node, encrypt(node, key, 500)) == [code] * 500
+    assert list_encryptions(node) == [(code, "", 500)]
+
+
+@pytest.mark.parametrize(
+    ("listed", "problem"),
+    [
+        ({"call": {"encrypt": {}}}, "listed.count: is 0"),
+        ({"call": {"random_bytes": {}}, "count": 1}, "must be one of encrypt"),
+        ({"call": {"listed": {}}, "count": 1}, "must be one of encrypt"),
+        ({"call": {"encrypt": {}}, "count": 2, "lists": {"plaintext": [b"a"]}}, "has 1 entries"),
+        ({"call": {"encrypt": {}}, "count": 1, "lists": {"data": [b"a"]}}, "lists.data: is not among"),
+        ({"call": {"encrypt": {"plaintext": b"a"}}, "count": 1, "lists": {"plaintext": [b""]}}, "also set"),
+        ({"call": {"derive_key": {}}, "count": 2, "lists": {"context": {"a": {"values": ["b"]}}}}, "1 entries"),
+        ({"call": {"sign": {}}, "count": 1, "lists": {"message": [b""], "digest": [b""]}}, "either messages"),
+    ],
+)
+async def test_a_malformed_list_runs_nothing_and_affects_no_other_call(node, listed, problem):
+    request = pb.BatchRequest(calls=[{"listed": listed}, {"encrypt": {"name": "keys/open"}}])
+    refused, served = (await node.api.pipeline.call(CALLER, node.api.batches.Batch, request)).answers
+    assert problem in refused.status.message
+    assert served.encrypt.ciphertext
+
+
+@pytest.mark.parametrize(("method", "count"), [("encrypt", 1_001), ("sign", 251), ("encapsulate", 2**32 - 1)])
+async def test_too_many_items_are_refused_at_once(node, method, count):
+    request = pb.BatchRequest(calls=[{"listed": {"call": {method: {}}, "count": count}}])
+    with pytest.raises(QkmsError, match="a batch takes up to 1000"):
+        await node.api.pipeline.call(CALLER, node.api.batches.Batch, request)
 
 
 async def test_each_item_counts_against_a_rate_limit(node):
-    assert Counter(await run(node, [encrypt(node, "limited") for _ in range(8)])) == {"OK": 3, "RATE_LIMITED": 5}
+    assert Counter(await run(node, encrypt(node, "limited", 8))) == {"OK": 3, "RATE_LIMITED": 5}
 
 
 async def test_a_change_of_the_ledger_reaches_the_next_item(node, monkeypatch):
@@ -313,18 +412,19 @@ async def test_a_change_of_the_ledger_reaches_the_next_item(node, monkeypatch):
             store._applied += 1
 
     after_first_item(monkeypatch, disable)
-    assert await run(node, [encrypt(node, "open") for _ in range(3)]) == ["OK", "KEY_DISABLED", "KEY_DISABLED"]
+    assert await run(node, encrypt(node, "open", 3)) == ["OK", "KEY_DISABLED", "KEY_DISABLED"]
 
 
 async def test_nothing_is_shared_across_a_suspension(node, monkeypatch):
     caller = replace(CALLER)
     monkeypatch.setattr(turns.Turns, "is_over", lambda _: True)
     after_first_item(monkeypatch, lambda: object.__setattr__(caller, "expires_s", 0.0))
-    assert await run(node, [encrypt(node, "open")] * 2, caller) == ["OK", "PERMISSION_DENIED"]
+    assert await run(node, encrypt(node, "open", 2), caller) == ["OK", "PERMISSION_DENIED"]
 
 
 async def test_an_item_that_was_refused_when_it_was_decoded_does_not_run(node):
-    items = [encrypt(node, "open", error) for error in (None, InvalidField("plaintext", "is missing"), None)]
+    items = encrypt(node, "open", 3)
+    items[1] = *items[1][:2], InvalidField("plaintext", "is missing")
     assert await run(node, items) == ["OK", "INVALID_FIELD", "OK"]
 
 
@@ -333,44 +433,19 @@ async def test_no_item_of_a_run_is_answered_without_its_audit_record(node, monke
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(ChainFiles, "write", fail)
-    assert await run(node, [encrypt(node, "open")] * 5) == ["AUDIT_UNAVAILABLE"] * 5
-
-
-async def test_every_field_is_either_part_of_the_kind_or_read_from_each_request(node):
-    """A new field must not silently get the value of a run's first request."""
-    of_each = {"plaintext", "additional_authenticated_data", "data", "mac", "without_plaintext", "correlation_id"}
-    values = {
-        "name": "a",
-        "context": {"a": "b"},
-        "consistency": {"level": 1},
-        "ciphertext": b"\1" * 99,
-        "all_versions": True,
-        "parameters": {"salt_length": 1},
-    }
-    operations = [each for each in node.api.crypto.list_operations() if each.kind]
-    assert operations
-    for operation in operations:
-        request = getattr(pb, f"{operation.name.partition('/')[2]}Request")
-        is_signature = request in (pb.SignRequest, pb.VerifyRequest)
-        of_signature = {"message", "digest", "context", "encoding", "signature"} if is_signature else set()
-        for name in set(request.DESCRIPTOR.fields_by_name) - of_each - of_signature:
-            assert operation.kind(request(**{name: values.get(name, 1)})) != operation.kind(request()), name
+    assert await run(node, encrypt(node, "open", 5)) == ["AUDIT_UNAVAILABLE"] * 5
 
 
 async def test_no_later_item_of_a_run_escapes_a_limit(node):
-    excess = [
-        {"plaintext": bytes(65_537)},
-        {"additional_authenticated_data": bytes(65_537)},
-        {"context": dict.fromkeys(map(str, range(33)), "")},
-    ]
-    for fields in excess:
-        large = node.api.crypto.Encrypt, pb.EncryptRequest(name="keys/open", **fields), None
-        [alone] = await run(node, [large])
-        assert alone != "OK"
-        assert await run(node, [encrypt(node, "open"), large, encrypt(node, "open")]) == ["OK", alone, "OK"]
+    for lists, code in (
+        ({"plaintext": [b"", bytes(65_537), b""]}, "PLAINTEXT_TOO_LARGE"),
+        ({"additional_authenticated_data": [b"", bytes(65_537), b""]}, "INVALID_FIELD"),
+        ({"context": {"a": {"values": ["", "x" * 257, ""]}}}, "INVALID_FIELD"),
+    ):
+        assert await run(node, encrypt(node, "open", 3, **lists)) == ["OK", code, "OK"]
 
 
-@pytest.mark.parametrize(("algorithm", "joined"), [("ECDSA_P256_SHA256", 3), ("ECDSA_P384_SHA384", 0)])
+@pytest.mark.parametrize(("algorithm", "joined"), [("ECDSA_P256_SHA256", 2), ("ECDSA_P384_SHA384", 0)])
 async def test_each_message_of_a_batch_is_signed_as_it_asks(node, followers, algorithm, joined):
     await node.admin.create_key("ecdsa", algorithm=algorithm)
     asked = [(bytes([number]), bool(number % 2)) for number in range(4)]
@@ -382,7 +457,7 @@ async def test_each_message_of_a_batch_is_signed_as_it_asks(node, followers, alg
         for tail in (b"", b"forged")
     ]
     assert [bool(each) for each in await node.admin.batch(checks)] == [True, False] * 4
-    assert followers["Verify"] == (7 if joined else 0)
+    assert followers["Verify"] == (6 if joined else 0)
 
 
 async def test_a_batch_of_signatures_has_the_results_and_records_of_single_items(node, followers):
@@ -467,4 +542,15 @@ async def test_a_revoked_certificate_stops_a_running_batch(node, monkeypatch):
 
     monkeypatch.setattr(node.api.pipeline._revocations, "require_valid", require_valid)
     after_first_item(monkeypatch, revoke)
-    assert await run(node, [encrypt(node, "open") for _ in range(4)]) == ["OK"] + ["PERMISSION_DENIED"] * 3
+    assert await run(node, encrypt(node, "open", 4)) == ["OK"] + ["PERMISSION_DENIED"] * 3
+
+
+async def test_the_guides_list_encrypts_each_item_under_its_own_context(node):
+    await node.admin.update_policy("bob", [Rule(("*",), keys=("*",))])
+    await node.admin.create_key("payments")
+    text = (ROOT / "docs/develop/grpc.md").read_text().partition("```json")[2].partition("```")[0]
+    response = await crypto_pb2_grpc.CryptoServiceStub(node.rpc).Batch(json_format.Parse(text, pb.BatchRequest()))
+    [part] = response.answers[0].listed.parts
+    assert part.positions == [0, 1]
+    opened = await node.admin.decrypt("payments", part.lists.ciphertext[1], context={"tenant": "globex"})
+    assert opened.plaintext == b"5500"

@@ -46,7 +46,7 @@ async def test_every_use_names_its_version_and_credential_and_is_counted(node):
     for record in node.records():
         for name in record["versions"]:
             kind = name.split("/")[1], record["method"]
-            expected[kind] = expected.get(kind, 0) + 1
+            expected[kind] = expected.get(kind, 0) + record.get("count", 1)
     usage = await node.admin.key_usage(principal=BOB.uri)
     assert {(each.key_id, each.method): each.calls for each in usage.uses} == expected
 
@@ -87,7 +87,7 @@ async def test_a_batch_counts_each_item_for_its_own_version(node):
     await node.transit("decrypt/pay", batch_input=[{"ciphertext": texts[index]} for index in (0, 1, 0, 0, 1)])
     uses = (await node.admin.key_usage("pay")).uses
     assert [(each.version, each.calls) for each in uses if each.method.endswith("Decrypt")] == [(1, 3), (2, 2)]
-    assert len(await search(node, resource="keys/pay/versions/1", method="Decrypt")) == 3
+    assert [each.count for each in await search(node, resource="keys/pay/versions/1", method="Decrypt")] == [3]
 
 
 async def test_an_export_of_many_versions_has_several_records(node, monkeypatch):

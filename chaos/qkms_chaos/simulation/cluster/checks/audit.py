@@ -19,6 +19,7 @@ _STREAMS = ("KeyService/WatchKeys", "ClusterService/Backup")
 class _Record(msgspec.Struct):
     method: str
     code: str = ""
+    count: int = 1
 
 
 @dataclass
@@ -27,7 +28,7 @@ class _Account:
 
     Attributes:
         read: How far each of its files has been read.
-        records: By method, the number of durable records that no response has claimed yet.
+        records: By method, the number of calls and items in durable records that no response has claimed yet.
     """
 
     read: dict[Inode, int]
@@ -40,7 +41,8 @@ class _Account:
             self.read[inode] = end
             for line in inode.platter[begin:end].splitlines():
                 record = msgspec.json.decode(line, type=_Record)
-                self.records[record.method] += record.code == ("STREAMING" if record.method in _STREAMS else "OK")
+                if record.code == ("STREAMING" if record.method in _STREAMS else "OK"):
+                    self.records[record.method] += record.count
 
 
 class Audit:
@@ -82,9 +84,11 @@ def list_served(path: str, response: bytes) -> Iterator[str]:
         is_batch = path.endswith("/Batch")
         message = (crypto_pb2.BatchResponse if is_batch else crypto_pb2.StreamResponse).FromString(response)
         for answer in message.answers if isinstance(message, crypto_pb2.BatchResponse) else [message.answer]:
-            kind = getattr(answer, answer.WhichOneof("answer") or "status").DESCRIPTOR.name
-            if kind != "Status":
-                yield f"{SERVICE.rpartition('.')[2]}/{kind.removesuffix('Response')}"
+            listed = [part.answer for part in answer.listed.parts for _ in part.positions]
+            for each in listed or [answer]:
+                kind = getattr(each, each.WhichOneof("answer") or "status").DESCRIPTOR.name
+                if kind != "Status":
+                    yield f"{SERVICE.rpartition('.')[2]}/{kind.removesuffix('Response')}"
     elif not path.endswith(("/GetStatus", "/ListEndpoints")):  # which are served even if the audit fails
         yield path.rpartition(".")[2]
 

@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms.batchable import MAX_BATCH_BYTES, MAX_BATCH_CALLS
+from qkms.batchable import MAX_BATCH_BYTES, MAX_BATCH_ITEMS
 from qkms_client.cli import failure
 from qkms_client.cli.batch_lines import (
     DECRYPT,
@@ -72,7 +72,7 @@ def of(result: Result) -> list[dict[str, Any]]:
 def test_decrypt_reads_the_output_of_encrypt_in_order(qkms: Run) -> None:
     rows = [
         {"plaintext": b64(b"row %d" % n), "id": n, "context": {"tenant": str(n % 7)}, "aad": b64(b"%d" % n)}
-        for n in range(2 * MAX_BATCH_CALLS + 9)
+        for n in range(2 * MAX_BATCH_ITEMS + 9)
     ]
     sealed = qkms("encrypt", "rows", "--batch", data=as_lines(rows))
     assert (sealed.exit_code, sealed.stderr) == (failure.DONE, ""), "progress is for terminals only"
@@ -239,9 +239,9 @@ def test_an_endless_line_takes_no_memory_and_is_reported() -> None:
 
 
 def test_chunks_fit_into_a_message() -> None:
-    assert [len(part) for part in chunks([b"x"] * (2 * MAX_BATCH_CALLS + 1))] == [
-        MAX_BATCH_CALLS,
-        MAX_BATCH_CALLS,
+    assert [len(part) for part in chunks([b"x"] * (2 * MAX_BATCH_ITEMS + 1))] == [
+        MAX_BATCH_ITEMS,
+        MAX_BATCH_ITEMS,
         1,
     ]
     large = b"x" * (MAX_BATCH_BYTES // 2)
