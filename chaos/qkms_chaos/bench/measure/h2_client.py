@@ -32,7 +32,8 @@ class Link(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         widened = h2.window_update(0, h2.MAX_WINDOW // 2)  # with room, as later updates count frame headers too
-        self._transport.write(h2.PREFACE + h2.settings({}) + widened)
+        settings = h2.settings({h2.Setting.INITIAL_WINDOW_SIZE: h2.MAX_WINDOW})  # for responses of any size
+        self._transport.write(h2.PREFACE + settings + widened)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._lost()
