@@ -21,14 +21,14 @@ from itertools import pairwise
 from pathlib import Path
 
 from qkms.audit import number_of
+from qkms.backups.parts import name_part
+from qkms.backups.segment_files import list_paths, name_segment, read_segment
 from qkms.crypto import segment
 from qkms.fs import lookup
-from qkms.fs.parts import name_part
-from qkms.fs.segment_files import list_paths, name_segment, read_segment
 from qkms.positions import Position
 from qkms_chaos.bench.measure.machine import memory
 from qkms_client import AsyncClient, load_profile
-from qkms_client.formats.inventory import take_inventory
+from qkms_client.backups.inventory import take_inventory
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.waits import NotYet, wait_for

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from qkms_client import Client
-from qkms_client.formats.inventory import take_inventory
+from qkms_client.backups.inventory import take_inventory
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from runbooks.walkthrough import Shell, by_hand, read_blocks
 

@@ -17,7 +17,7 @@ from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunCo
 from qkms_chaos.simulation.cluster.episodes.copies import WAYS, fail_over, run_copy, type_command
 from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client.formats.inventory import take_inventory
+from qkms_client.backups.inventory import take_inventory
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import judge
 from qkms_node.api.pipeline import Pipeline
@@ -25,8 +25,8 @@ from qkms_node.config.backup import BackupSection
 from qkms_node.ledger.store.snapshot import read_members, read_witnesses, snapshot
 from qkms_node.service.backups.continuous import PROMISE_S
 from qkms_node.service.backups.schedule import TIDY_S
-from qkms_node.service.cluster import failover
-from qkms_node.service.cluster.old_quorum import find_address_owner
+from qkms_node.service.disasters import failover
+from qkms_node.service.disasters.old_quorum import find_address_owner
 from simulations.directed import simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

@@ -9,7 +9,7 @@ from qkms.crypto.kem import HybridCiphertext
 from qkms.crypto.recovery import root_purpose
 from qkms.errors import CryptoError
 from qkms_chaos.simulation.cluster.configuration import CLUSTER_ID
-from qkms_client.formats.backup_file import join_share_texts
+from qkms_client.backups.backup_file import join_share_texts
 from qkms_node.keys.hierarchy.root_envelope import Binding, RootEnvelope, unwrap_root
 from simulations.directed import simulated, wait_for_root
 from simulations.joining import add_voter, remove

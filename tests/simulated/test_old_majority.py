@@ -12,11 +12,12 @@ from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunCo
 from qkms_chaos.simulation.cluster.episodes.old_majority import return_as_old_majority
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import errors
-from qkms_client.formats.backup_file import read_info
+from qkms_client.backups.backup_file import read_info
 from qkms_node.consensus.model.messages import Claim
-from qkms_node.service.cluster import backup, losses
-from qkms_node.service.cluster.supersession import Supersession
-from qkms_node.service.cluster.supersession_files import Mark, load_mark, save_mark
+from qkms_node.service.backups import capture as backup
+from qkms_node.service.disasters import losses
+from qkms_node.service.disasters.supersession import Supersession
+from qkms_node.service.disasters.supersession_files import Mark, load_mark, save_mark
 from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.root_store.roots import FILE_NAME
 from simulations.directed import simulated

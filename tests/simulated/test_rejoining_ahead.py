@@ -12,7 +12,7 @@ from qkms_chaos.simulation.cluster.configuration import get_member
 from qkms_chaos.simulation.cluster.pki import open_pki
 from qkms_node.ledger.commands import Request
 from qkms_node.pki.csr import make_csr
-from qkms_node.service.cluster.enrolment import Application
+from qkms_node.service.enrolment.issuing import Application
 from qkms_node.setup.join import parse_token
 from simulations.directed import list_followers, simulated, wait_for_root
 from simulations.joining import remove

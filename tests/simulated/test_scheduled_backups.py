@@ -6,13 +6,13 @@ import io
 import pytest
 from msgspec.structs import replace
 
-from qkms.fs.segment_files import read_segment
+from qkms.backups.segment_files import read_segment
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client.formats.backup_file import read_info
+from qkms_client.backups.backup_file import read_info
 from qkms_node.config.backup import BackupSection
+from qkms_node.service.backups import capture as backup
 from qkms_node.service.backups import part_folder
-from qkms_node.service.cluster import backup
 from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

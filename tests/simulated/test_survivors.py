@@ -11,7 +11,7 @@ from qkms_chaos.simulation.cluster.episodes.witnesses import trust_witness
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import HistoryCause, QkmsError
 from qkms_node.cli.journal import accept_loss
-from qkms_node.service.cluster import losses
+from qkms_node.service.disasters import losses
 from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

@@ -21,7 +21,8 @@ from qkms_node.cli.journal import accept_loss
 from qkms_node.consensus.model.messages import Vote
 from qkms_node.consensus.net.frames import frame
 from qkms_node.ledger.commands import AdvanceTime
-from qkms_node.service.cluster import losses, reconciler
+from qkms_node.service.cluster import reconciler
+from qkms_node.service.disasters import losses
 from simulations.directed import simulated
 from simulations.proposals import read_status
 

@@ -19,7 +19,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from foreign_keys.foreign_ca import ForeignCa
 from foreign_keys.signing_keys import KEYS, key
 from other_servers.other_programs import program
-from qkms.pki import algorithms, backup_signature
+from qkms.backups import signature as backup_signature
+from qkms.pki import algorithms
 from qkms.pki.authority import CsrRefused, Subject
 from qkms.pki.chains import is_issued_by, to_pem
 from qkms.pki.leaf import build_name, private_pem

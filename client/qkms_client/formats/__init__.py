@@ -1,1 +1,1 @@
-"""Reads and writes files without a cluster: keys, backups, audit exports."""
+"""Reads and writes files without a cluster: keys, digests and audit exports."""

@@ -17,7 +17,7 @@ from qkms_node.config.safeguards import check_safeguards
 from qkms_node.config.sections import Member
 from qkms_node.ledger.sites.topology import get_declaration, read_topology
 from qkms_node.ledger.state import State, voters
-from qkms_node.service.cluster.certificates import Certificates
+from qkms_node.service.enrolment.renewal import Certificates
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.links import Links
 

@@ -13,7 +13,7 @@ from qkms_node.cli.options import NodeCommand, config_option, find_config, load_
 from qkms_node.config.node import Config
 from qkms_node.consensus.journal.listing import list_journal
 from qkms_node.ledger.history.doubtful import Doubtful
-from qkms_node.service.cluster import failover, losses
+from qkms_node.service.disasters import failover, losses
 from qkms_node.setup.enrol_section import add_enrol_section
 
 _LOSS_WARNING = """\

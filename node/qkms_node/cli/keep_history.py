@@ -7,8 +7,8 @@ import click
 from qkms.fs.permissions import keep_owner
 from qkms_node.cli.journal import NotChanged
 from qkms_node.cli.options import NodeCommand, config_option, load_config
-from qkms_node.service.cluster.supersession import describe_claim
-from qkms_node.service.cluster.supersession_files import Mark, load_mark, save_mark
+from qkms_node.service.disasters.supersession import describe_claim
+from qkms_node.service.disasters.supersession_files import Mark, load_mark, save_mark
 
 _WARNING = """\
 nothing was changed. This node has stopped because {cause}.

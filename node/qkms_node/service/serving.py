@@ -9,7 +9,7 @@ from qkms_node.audit.call_log import CallLog
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError, detach
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.cluster.supersession import Supersession
+from qkms_node.service.disasters.supersession import Supersession
 from qkms_node.service.ledger.freshness import RETRY_AFTER_S, Freshness
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.restore.gate import RestoreGate

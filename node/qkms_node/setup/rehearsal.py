@@ -18,8 +18,8 @@ from qkms_node.config.sections import RpcSection
 from qkms_node.consensus.journal.segments import JournalDamaged
 from qkms_node.consensus.snapshot.snapshot_file import SnapshotDamaged
 from qkms_node.service.backups.folder import JOURNAL_RESERVE_BYTES
-from qkms_node.service.cluster import losses
 from qkms_node.service.cluster.member_file import load_members
+from qkms_node.service.disasters import losses
 
 _ATTEMPTS = 5
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 from cryptography import x509
 
 from decoders.table import Decoder, file, folder
+from qkms.backups.segment_files import read_segment, scan_segment
+from qkms.backups.signature import Signer, locate_signature
 from qkms.crypto import segment
 from qkms.crypto.backup import preamble
 from qkms.errors import BackupRejected
-from qkms.fs.segment_files import read_segment, scan_segment
-from qkms.pki.backup_signature import Signer, locate_signature
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.cli.commands.backups.backup_check import check_file
@@ -49,7 +49,7 @@ ENCRYPTED = segment.FrameCipher(bytes(32), bytes(32), BEFORE).encrypt(b"rows", F
 DECODERS = (
     Decoder(
         "segment with a torn frame",
-        ("qkms.crypto.segment", "qkms.fs.segment_files"),
+        ("qkms.crypto.segment", "qkms.backups.segment_files"),
         file(SEGMENT, lambda: (scan_segment(SEGMENT), read_segment(SEGMENT))),
         BEFORE + ENCRYPTED + ENCRYPTED[:-1],
         (BackupRejected,),
@@ -64,8 +64,8 @@ DECODERS = (
     Decoder(
         "signature of a backup",
         (
-            "qkms.pki.backup_signature",
-            "qkms_client.formats.backup_signer",
+            "qkms.backups.signature",
+            "qkms_client.backups.backup_signer",
             "qkms_client.cli.commands.backups.backup_check",
         ),
         file(locate_signature(SIGNED), lambda: check_file(SIGNED, locate_signature(SIGNED), TRUSTED)),

@@ -23,6 +23,8 @@ from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, crypto_pb2, key_pb2, pol
 from qkms_client.age import files
 from qkms_client.age.recipients import build_stanza
 from qkms_client.agent.kubernetes.key_cache import read_keys
+from qkms_client.backups import audit_tail, backup_file
+from qkms_client.backups.backup_signer import UNCHECKED
 from qkms_client.cli import batch_lines, data, secrets
 from qkms_client.cli.age_plugin import parse_recipient, recipient
 from qkms_client.cli.commands.access import policy_rules
@@ -44,8 +46,7 @@ from qkms_client.errors import (
 )
 from qkms_client.flows.audit.queries import audit_filter
 from qkms_client.flows.sessions.authentication import Authenticator
-from qkms_client.formats import audit_export, audit_tail, backup_file, private_keys
-from qkms_client.formats.backup_signer import UNCHECKED
+from qkms_client.formats import audit_export, private_keys
 from qkms_client.profile import Profile, load_profile
 from qkms_client.transport.failures import status
 from qkms_client.transport.identity import credentials
@@ -432,14 +433,14 @@ DECODERS = (
     ),
     Decoder(
         "backup file under recovery shares",
-        ("qkms_client.formats.backup_file", "qkms.crypto.backup"),
+        ("qkms_client.backups.backup_file", "qkms.crypto.backup"),
         _verified,
         _backup(BACKUP),
         (BackupInvalid, RecoveryFailed),
     ),
     Decoder(
         "header of a backup file",
-        ("qkms_client.formats.backup_file",),
+        ("qkms_client.backups.backup_file",),
         lambda raw: backup_file.read_info(io.BytesIO(raw)),
         _backup(BACKUP),
         (BackupInvalid,),
@@ -452,7 +453,7 @@ DECODERS = (
     Decoder(
         # Without the passphrase, because altered parameters may require gigabytes within their bounds.
         "backup file under a passphrase that is not given",
-        ("qkms_client.formats.backup_file",),
+        ("qkms_client.backups.backup_file",),
         lambda raw: backup_file.open_backup(io.BytesIO(raw), None, (), UNCHECKED),
         _backup(UNDER_PASSPHRASE),
         (BackupInvalid, RecoveryFailed),
@@ -460,7 +461,7 @@ DECODERS = (
     ),
     Decoder(
         "recovery shares as they are typed",
-        ("qkms_client.formats.backup_file", "qkms_client.cli.secrets"),
+        ("qkms_client.backups.backup_file", "qkms_client.cli.secrets"),
         lambda raw: backup_file.join_share_texts(secrets.shares_of(raw)),
         "\n".join(TEXTS).encode(),
         (RecoveryFailed,),
@@ -548,7 +549,7 @@ DECODERS = (
     ),
     Decoder(
         "audit records after a backup",
-        ("qkms_client.formats.audit_tail",),
+        ("qkms_client.backups.audit_tail",),
         file(AUDIT_TAIL, lambda: audit_tail.read_tail([AUDIT_TAIL], audit.Head(0, audit.MUTATIONS_GENESIS))),
         MUTATION + b"\n",
         (ExportInvalid,),

@@ -14,7 +14,7 @@ from basics.eventually import eventually
 from deployments.installed_programs import find_command
 from ledgers.ledger_world import request
 from one_node import local_node as support
-from qkms.fs.segment_files import read_segment
+from qkms.backups.segment_files import read_segment
 from qkms_client import AsyncClient
 from qkms_node.assembly import background
 from qkms_node.config.backup import BackupSection

@@ -2,8 +2,8 @@
 
 import pytest
 
+from qkms.backups.places import label_audit_copy, place_audit_copy
 from qkms.branches import Branch, Mark, Place, list_branches
-from qkms.fs.places import label_audit_copy, place_audit_copy
 
 SHARED = Mark(1, b"shared", entry=5, revision=5, recent_revision=6)
 # The clone was copied at revision 100, and made three changes between the times 5000 and 5100.

@@ -2,9 +2,9 @@
 
 import pytest
 
+from qkms.backups.segment_files import read_segment, walk_frames
 from qkms.crypto import segment
 from qkms.errors import BackupRejected
-from qkms.fs.segment_files import read_segment, walk_frames
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
 

@@ -21,6 +21,7 @@ OTHER_SERVICES = {
     "qkms.crypto.backup",
     "qkms.sites",
     "qkms_client.age",
+    "qkms_client.backups",
     "qkms_client.formats",
     "qkms_client.sync.client",
     "qkms_client.sync.keys",

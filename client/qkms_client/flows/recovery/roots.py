@@ -29,6 +29,7 @@ from qkms.crypto.recovery import (
 )
 from qkms.errors import SealedRejected
 from qkms.v1 import cluster_pb2 as pb
+from qkms_client.backups.backup_file import join_share_texts
 from qkms_client.codec import decode, mapping
 from qkms_client.errors import (
     AnswerNotUnderstood,
@@ -42,7 +43,6 @@ from qkms_client.errors import (
 )
 from qkms_client.flows.cluster.local_node import explain_no_failover, find_local_node, get_local_node
 from qkms_client.flows.cluster.status import require_supported
-from qkms_client.formats.backup_file import join_share_texts
 from qkms_client.transport.calls import approval_wait
 from qkms_client.transport.calls.call import SharedState, call, ensure_login, locate, race
 from qkms_client.transport.calls.node_checks import open_stream

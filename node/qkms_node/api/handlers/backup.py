@@ -13,7 +13,7 @@ from qkms_node.api.convert.header import Headers
 from qkms_node.api.handlers.roots import parse_set_id
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
-from qkms_node.service.cluster.backup import MESSAGE_BYTES, Backup, PassphraseKey
+from qkms_node.service.backups.capture import MESSAGE_BYTES, Backup, PassphraseKey
 
 
 class BackupHandlers(Handlers):

@@ -16,9 +16,9 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.certificates.inventory import Inventory
 from qkms_node.service.cluster.endpoints import Endpoints
-from qkms_node.service.cluster.enrolment import Application, Enrolment
-from qkms_node.service.cluster.shared_config import SharedConfig
-from qkms_node.service.cluster.signing import ACTION
+from qkms_node.service.enrolment.issuing import Application, Enrolment
+from qkms_node.service.enrolment.shared_config import SharedConfig
+from qkms_node.service.enrolment.signing import ACTION
 from qkms_node.service.ledger.freshness import STALE_OK, Consistency, Level
 from qkms_node.service.logins.certificates import LoginApplication, LoginCertificates
 

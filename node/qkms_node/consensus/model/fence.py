@@ -2,7 +2,7 @@
 
 A member learns of this from a `Claim`. Consensus only carries claims between members, and halts when it is told
 to. Which peers get a claim, and whose claim is believed, follows from the ledger. So the node decides that, in
-`service.cluster.supersession`.
+`service.disasters.supersession`.
 """
 
 from collections.abc import Sequence

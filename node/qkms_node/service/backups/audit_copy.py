@@ -1,7 +1,7 @@
 """Copies the audit records of mutations to the backup folder, within about a second.
 
 After the loss of every node, a restore needs them to destroy and revoke again what the backup brings back. Each
-node writes its own files, which `qkms.fs.places` names after it and its branch. So nodes that share the
+node writes its own files, which `qkms.backups.places` names after it and its branch. So nodes that share the
 folder need no lock, and their files overlap. A sealed node and one without a quorum copy what they have.
 The copy needs no recovery key, so it goes on after one was removed: the earlier backups still need it.
 """
@@ -15,10 +15,10 @@ from pathlib import Path
 import structlog
 
 from qkms.audit import AuditBroken, Head, follow, head_of
+from qkms.backups.parts import Part
+from qkms.backups.places import label_audit_copy, place_audit_copy, read_last_record
 from qkms.branches import Branch, Place
 from qkms.fs import lookup
-from qkms.fs.parts import Part
-from qkms.fs.places import label_audit_copy, place_audit_copy, read_last_record
 from qkms.sentences import add_cause
 from qkms_node.audit.segments import segments
 from qkms_node.config.node import Config

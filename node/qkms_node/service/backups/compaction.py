@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from qkms.fs.parts import Part
+from qkms.backups.parts import Part
 
 MAX_LOOSE = 16
 """Parts that a growing log may have before some are joined."""

@@ -16,9 +16,9 @@ from qkms.sentences import Text, add_cause
 from qkms_node.errors import QkmsError
 from qkms_node.service.backups.branching import Branching
 from qkms_node.service.backups.buffer import FrameBuffer, Waiting
+from qkms_node.service.backups.capture import Backup
 from qkms_node.service.backups.segment_folder import OpenSegment, SegmentFolder
 from qkms_node.service.backups.series import Lineage, read_lineage
-from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.detached import run_detached
 from qkms_node.service.folder_identity import describe_failure
 from qkms_node.service.ledger.store import LedgerStore

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from qkms.backups.parts import PartIndex
+from qkms.backups.segment_files import FOLDER, SUFFIX, read_segment
 from qkms.errors import BackupRejected
-from qkms.fs.parts import PartIndex
-from qkms.fs.segment_files import FOLDER, SUFFIX, read_segment
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.node import Config

@@ -13,9 +13,9 @@ from contextlib import suppress
 from functools import partial
 
 from qkms import system
+from qkms.backups.parts import Part, name_part, parse_part
 from qkms.fs import lookup
 from qkms.fs.atomic import sync_folder
-from qkms.fs.parts import Part, name_part, parse_part
 from qkms_node.service.backups.compaction import plan_joins
 from qkms_node.service.backups.folder import ABANDONED_S, BackupFolder
 

@@ -27,12 +27,12 @@ from qkms_node.errors import QkmsError
 from qkms_node.pki.tls_files import TlsFilesInvalid
 from qkms_node.service.backups.audit_copy import AuditCopy
 from qkms_node.service.backups.branching import Branching
+from qkms_node.service.backups.capture import NO_RECOVERY_KEY, Backup, Capture
 from qkms_node.service.backups.continuous import ContinuousBackup
 from qkms_node.service.backups.folder import BackupFolder, Stored
 from qkms_node.service.backups.retention import list_expired, list_overdue
 from qkms_node.service.backups.segment_folder import SegmentFolder
 from qkms_node.service.backups.series import Lineage, Series, list_own_series, read_lineage, read_series
-from qkms_node.service.cluster.backup import NO_RECOVERY_KEY, Backup, Capture
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.detached import run_detached
 from qkms_node.service.folder_identity import FolderUnknown, describe_error

@@ -9,14 +9,9 @@ from pathlib import Path
 
 import structlog
 
-from qkms.branches import Branch, Place
-from qkms.crypto import segment
-from qkms.crypto.segment import FrameCipher
-from qkms.errors import BackupRejected
-from qkms.fs import lookup
-from qkms.fs.parts import Part
-from qkms.fs.places import place_segment
-from qkms.fs.segment_files import (
+from qkms.backups.parts import Part
+from qkms.backups.places import place_segment
+from qkms.backups.segment_files import (
     FOLDER,
     SUFFIX,
     Segment,
@@ -26,6 +21,11 @@ from qkms.fs.segment_files import (
     read_segment,
     scan_segment,
 )
+from qkms.branches import Branch, Place
+from qkms.crypto import segment
+from qkms.crypto.segment import FrameCipher
+from qkms.errors import BackupRejected
+from qkms.fs import lookup
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.service.backups.buffer import Waiting

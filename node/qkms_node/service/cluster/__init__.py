@@ -1,4 +1,4 @@
-"""Keeps the nodes one cluster: members, enrolment, leadership, upgrades, status, and the loss of a majority.
+"""Keeps the nodes one cluster: their membership, leadership and upgrades.
 
 A change of members takes several steps, and the leader may fail after any of them. So a call only records the
 operator's intent in the ledger, and whichever node leads derives the next step from those records. What a node

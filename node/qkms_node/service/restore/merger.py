@@ -1,9 +1,9 @@
 """Merges the frames of segments into a backup's ledger, as they arrive. The caller chooses them, in order."""
 
+from qkms.backups.segment_files import decode_position
 from qkms.crypto import segment
 from qkms.crypto.segment import HEAD_BYTES, FrameCipher
 from qkms.errors import BackupRejected
-from qkms.fs.segment_files import decode_position
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.ledger.backups.frames import (

@@ -7,9 +7,9 @@ from cryptography.hazmat.primitives import hashes
 
 from foreign_keys.classical_chains import WEAKENED, sign_chain
 from qkms import tls
+from qkms.backups import signature as backup_signature
 from qkms.errors import BackupRejected
 from qkms.fs.pem import PemText
-from qkms.pki import backup_signature
 from qkms.pki.algorithms import ML_DSA, P256, algorithm_of_renewal, algorithm_under_file, generate_key
 from qkms.pki.authority import Authority, AuthorityUnusable, CsrRefused, Subject, _build_ca, create_successor
 from qkms.pki.identifiers import split_certificates

@@ -14,7 +14,7 @@ from aiohttp import ClientSession, web
 from qkms_client import AsyncClient
 from qkms_client.age.payload import CHUNK
 from qkms_client.aio.runner import MAX_THREADS
-from qkms_client.formats.backup_file import make_seekable
+from qkms_client.backups.backup_file import make_seekable
 from sdk_rigs.age_files import opened, sealed
 
 pytestmark = pytest.mark.node

@@ -16,7 +16,7 @@ from qkms_node.config.node import load
 from qkms_node.ledger.commands import ReportSettings
 from qkms_node.ledger.members.records import SettingsRecord
 from qkms_node.pki.csr import make_csr
-from qkms_node.service.cluster.shared_config import SharedConfig
+from qkms_node.service.enrolment.shared_config import SharedConfig
 from qkms_node.setup.join_input import JoinFailed
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

@@ -13,7 +13,7 @@ from qkms_node.frontends import listener
 from qkms_node.frontends.grpc import callers
 from qkms_node.frontends.grpc.eviction import Sweeper
 from qkms_node.service.cluster.rejoining import Rejoining
-from qkms_node.service.cluster.supersession import Supersession
+from qkms_node.service.disasters.supersession import Supersession
 from qkms_node.service.maintenance import supervisor
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from qkms_client.formats.audit_tail import WITHDRAWALS
+from qkms_client.backups.audit_tail import WITHDRAWALS
 from qkms_node.ledger.commands import COMMANDS, ClientCommand, Mutation, select_methods
 from qkms_node.ledger.facts import Restore, Room, Safeguard
 from qkms_node.ledger.members.cluster_version import SUPPORTED

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from kmes.vendor_pki import Pair, Vendor
 from qkms_node.config.qkd import KmeSection
-from qkms_node.service.cluster.certificates import KmeCertificates
+from qkms_node.service.enrolment.renewal import KmeCertificates
 
 
 def kme(name: str, sae: Pair | None = None) -> KmeSection:

@@ -31,7 +31,7 @@ from qkms_node.config.node import load
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.pki.node_ca import NodeCa
-from qkms_node.service.cluster.signing import Signing
+from qkms_node.service.enrolment.signing import Signing
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 from qkms_node.setup.existing_ca import open_existing_ca
 from qkms_node.telemetry.files import FileState

@@ -23,7 +23,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
 from qkms_node.pki.ca import Issued, sign_node
 from qkms_node.pki.csr import check_csr
-from qkms_node.service.cluster.certificates import Certificates
+from qkms_node.service.enrolment.renewal import Certificates
 
 DOMAIN = "qkms.dev"
 LIFETIME = timedelta(days=90)

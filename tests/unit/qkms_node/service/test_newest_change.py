@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from one_node import local_node
+from qkms.backups.parts import name_part
 from qkms.crypto.backup import preamble
 from qkms.fs import lookup
-from qkms.fs.parts import name_part
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.config.backup import BackupSection
@@ -20,7 +20,7 @@ from qkms_node.ledger.members.records import SettingsRecord
 from qkms_node.ledger.state import Refusal
 from qkms_node.service import newest_change
 from qkms_node.service.cluster.bootstrap_mark import explain_no_bootstrap
-from qkms_node.service.cluster.failover import explain_newer_backups
+from qkms_node.service.disasters.failover import explain_newer_backups
 from qkms_node.service.folder_identity import FolderIdentity
 from qkms_node.service.restore.safeguards import require_no_loss
 from qkms_node.service.restore.successors import Deployment

@@ -48,7 +48,7 @@ from qkms_node.ledger.keys.discarding import original_id
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
-from qkms_node.service.cluster.backup import Capture
+from qkms_node.service.backups.capture import Capture
 from qkms_node.service.restore.upload import read_header, read_roots
 from qkms_node.service.root_store.recovery_secret import bind_secret
 

@@ -8,12 +8,13 @@ from qkms.errors import SealedRejected
 from qkms.v1 import cluster_pb2 as pb
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import CLUSTER_ID
+from qkms_client.backups.backup_file import join_share_texts
 from qkms_client.flows.recovery.roots import _unwrap_root
-from qkms_client.formats.backup_file import join_share_texts
 from qkms_node.ledger.commands import AnyCommand, Outcome
 from qkms_node.ledger.roots.recovery import present_set
+from qkms_node.ledger.roots.restore import IN_USE
 from qkms_node.ledger.state import State
-from qkms_node.service.cluster.backup import IN_USE, Backup
+from qkms_node.service.backups.capture import Backup
 
 
 class Shares:

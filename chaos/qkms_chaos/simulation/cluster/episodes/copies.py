@@ -11,7 +11,7 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from qkms.fs.segment_files import FOLDER
+from qkms.backups.segment_files import FOLDER
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.clients import SETTLE_S
@@ -21,14 +21,14 @@ from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.pki import issue
 from qkms_chaos.simulation.system_calls import ROOT
 from qkms_client import AsyncClient, Profile, QkmsError
-from qkms_client.formats.inventory import take_inventory
+from qkms_client.backups.inventory import take_inventory
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.node import Config
 from qkms_node.consensus.survivor import NotASurvivor
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.marks import read_branch
 from qkms_node.service.backups.continuous import PROMISE_S
-from qkms_node.service.cluster import failover, losses
+from qkms_node.service.disasters import failover, losses
 from qkms_node.setup.rehearsal import configure_rehearsal
 
 WAYS = ("continue-alone", "late start", "rehearsal", "clone", "stale survivor")

@@ -16,8 +16,8 @@ from qkms_chaos.simulation.cluster.episodes.sites import CALL_S
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.workload.service import Service
 from qkms_client import QkmsError
-from qkms_client.formats.backup_file import read_info
-from qkms_node.service.cluster import losses
+from qkms_client.backups.backup_file import read_info
+from qkms_node.service.disasters import losses
 
 
 async def save_backup(episode: EpisodeContext) -> None:

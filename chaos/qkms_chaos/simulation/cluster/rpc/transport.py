@@ -36,7 +36,7 @@ from qkms_client.transport.failures.status import NotSent
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Sweeper
 from qkms_node.frontends.listener import Listener
-from qkms_node.service.cluster import old_quorum
+from qkms_node.service.disasters import old_quorum
 from qkms_node.service.restore import witnesses
 
 LOCAL_S = 0.0003

@@ -8,25 +8,25 @@ from pathlib import Path
 import click
 from cryptography import x509
 
+from qkms.backups.signature import read_signature
 from qkms.cli.parameters import DiskPath, Duration
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.durations import describe_duration
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
 from qkms.fs.pem import PemSource, read_pem
-from qkms.pki.backup_signature import read_signature
 from qkms.plurals import count_of
+from qkms_client.backups.backup_file import read_info
+from qkms_client.backups.backup_signer import find_signature, verify_signature
+from qkms_client.backups.inventory import take_inventory
+from qkms_client.backups.segments import reject_broken_link
 from qkms_client.cli import options
-from qkms_client.cli.backup_choice import advise_access, describe_rivals, find_segments
+from qkms_client.cli.commands.backups.backup_choice import advise_access, describe_rivals, find_segments
 from qkms_client.cli.commands.backups.folder_report import CheckedHistory, describe_history, judge_history
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.errors import BackupInvalid, ProfileInvalid
-from qkms_client.formats.backup_file import read_info
-from qkms_client.formats.backup_signer import find_signature, verify_signature
-from qkms_client.formats.inventory import take_inventory
-from qkms_client.formats.segments import reject_broken_link
 from qkms_client.profile import VARIABLE
 from qkms_client.profile.variables import LOGIN
 from qkms_client.types.roots import BackupInfo

@@ -7,11 +7,11 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 
-from qkms.fs.places import place_audit_copy
-from qkms.fs.segment_files import FOLDER, list_paths
+from qkms.backups.places import place_audit_copy
+from qkms.backups.segment_files import FOLDER, list_paths
 from qkms.plurals import count_of
-from qkms_client.formats.inventory import Inventory, Reach, StoredHistory
-from qkms_client.formats.segments import format_time
+from qkms_client.backups.inventory import Inventory, Reach, StoredHistory
+from qkms_client.backups.segments import format_time
 from qkms_client.types.enums import HistoryCause
 from qkms_client.types.history import History, lacks_base
 

@@ -10,16 +10,17 @@ import click
 from qkms.cli.parameters import STREAM, DiskPath
 from qkms.cli.times import TimeType
 from qkms.fs import lookup
+from qkms_client.backups.backup_file import is_made_before, read_info
 from qkms_client.cli import options, secrets
-from qkms_client.cli.backup_choice import (
+from qkms_client.cli.commands.backups.backup_choice import (
     branch_option,
     choose_each_history,
     find_audit_copy,
     find_segments,
     list_backups_of,
 )
-from qkms_client.cli.backup_input import open_seekable, read_backup_secret, read_secrets_of
-from qkms_client.cli.backup_search import Source, search_backups
+from qkms_client.cli.commands.backups.backup_input import open_seekable, read_backup_secret, read_secrets_of
+from qkms_client.cli.commands.backups.backup_search import Source, search_backups
 from qkms_client.cli.commands.backups.restore import (
     STEP_S,
     build_progress,
@@ -32,7 +33,6 @@ from qkms_client.cli.commands.backups.restore import (
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.secret_route import choose_recipient
-from qkms_client.formats.backup_file import is_made_before, read_info
 from qkms_client.types.restore import VersionRecovery
 
 

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from one_node.operator_commands import PASSPHRASE
 from one_node.operator_commands import qkms as qkms
 from one_node.operator_commands import server as server
+from qkms.backups.signature import Signer, locate_signature, parse_signature, verify_content, verify_signer
 from qkms.crypto.labels import BACKUP_SIGNATURE, lp
 from qkms.errors import BackupRejected
-from qkms.pki.backup_signature import Signer, locate_signature, parse_signature, verify_content, verify_signer
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client.cli import failure
 from qkms_client.cli.main import main

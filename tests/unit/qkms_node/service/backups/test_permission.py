@@ -7,7 +7,7 @@ import pytest
 
 from one_node.local_node import ALICE, BOB, local_node
 from qkms_client import AsyncClient, AuditChain, errors
-from qkms_client.formats.backup_file import read_info
+from qkms_client.backups.backup_file import read_info
 from qkms_node.config.sections import Rule
 
 pytestmark = pytest.mark.node

@@ -14,12 +14,12 @@ import pytest
 from basics.eventually import eventually
 from one_node.backup_site import BackupSite
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of, number_of
+from qkms.backups.parts import parse_part
+from qkms.backups.signature import locate_signature
 from qkms.branches import MAX_STARTS
-from qkms.fs.parts import parse_part
-from qkms.pki.backup_signature import locate_signature
 from qkms_client import AuditChain
-from qkms_client.formats.backup_file import open_backup, read_info, verify
-from qkms_client.formats.backup_signer import UNCHECKED
+from qkms_client.backups.backup_file import open_backup, read_info, verify
+from qkms_client.backups.backup_signer import UNCHECKED
 from qkms_node.ledger.commands import MarkBranch
 from qkms_node.service.backups import folder, schedule
 

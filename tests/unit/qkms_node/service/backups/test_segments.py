@@ -13,10 +13,10 @@ import pytest
 
 from basics.eventually import eventually
 from one_node.backup_site import BackupSite
-from qkms.fs.parts import parse_part
-from qkms.fs.segment_files import read_segment
-from qkms_client.formats.backup_file import read_info
-from qkms_client.formats.inventory import take_inventory
+from qkms.backups.parts import parse_part
+from qkms.backups.segment_files import read_segment
+from qkms_client.backups.backup_file import read_info
+from qkms_client.backups.inventory import take_inventory
 from qkms_node.service.backups import audit_copy, buffer, continuous, retention, schedule
 from qkms_node.service.backups.folder import BackupFolder
 

@@ -14,13 +14,13 @@ from click.testing import CliRunner
 from basics.eventually import eventually
 from ledgers.ledger_world import request
 from one_node.backup_site import BackupSite, continue_alone
-from qkms.fs.segment_files import read_segment
-from qkms.pki.backup_signature import locate_signature
+from qkms.backups.segment_files import read_segment
+from qkms.backups.signature import locate_signature
 from qkms_client import errors
-from qkms_client.cli.backup_choice import choose_backup
+from qkms_client.backups.inventory import read_named_revision, take_inventory
+from qkms_client.cli.commands.backups.backup_choice import choose_backup
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.main import main
-from qkms_client.formats.inventory import read_named_revision, take_inventory
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.records import Selector
 from qkms_node.ledger.store.snapshot import restore

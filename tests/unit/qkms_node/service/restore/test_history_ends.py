@@ -20,14 +20,14 @@ from basics.eventually import eventually
 from ledgers.ledger_world import request
 from one_node.backup_site import BackupSite, continue_alone
 from one_node.local_node import local_node
-from qkms.pki.backup_signature import locate_signature
+from qkms.backups.signature import locate_signature
 from qkms_client import AsyncClient, errors
-from qkms_client.cli.backup_choice import choose_backup
+from qkms_client.backups.backup_file import open_backup
+from qkms_client.backups.backup_signer import UNCHECKED, explain_doubt
+from qkms_client.backups.inventory import take_inventory
 from qkms_client.cli.commands.backups import backup_check, folder_report
+from qkms_client.cli.commands.backups.backup_choice import choose_backup
 from qkms_client.cli.failure import UNTRUSTED
-from qkms_client.formats.backup_file import open_backup
-from qkms_client.formats.backup_signer import UNCHECKED, explain_doubt
-from qkms_client.formats.inventory import take_inventory
 from qkms_node.config.sections import LimitsSection
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord

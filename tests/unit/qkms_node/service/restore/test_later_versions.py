@@ -15,9 +15,9 @@ import pytest
 from basics.eventually import eventually
 from one_node.backup_site import BackupSite, continue_alone
 from one_node.local_node import local_node
-from qkms.pki.backup_signature import locate_signature
+from qkms.backups.signature import locate_signature
 from qkms_client import AsyncClient, errors
-from qkms_client.cli.backup_choice import choose_backup
+from qkms_client.cli.commands.backups.backup_choice import choose_backup
 from qkms_node.service.backups import continuous, schedule
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

@@ -10,10 +10,10 @@ import pytest
 from one_node.backup_site import BackupSite
 from one_node.local_node import local_node
 from other_servers.other_programs import program
-from qkms.fs.parts import PartIndex, name_part, parse_part
-from qkms.fs.segment_files import read_segment
+from qkms.backups.parts import PartIndex, name_part, parse_part
+from qkms.backups.segment_files import read_segment
 from qkms_client import AsyncClient
-from qkms_client.formats.segments import Run
+from qkms_client.backups.segments import Run
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

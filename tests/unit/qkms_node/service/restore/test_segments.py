@@ -7,13 +7,13 @@ import pytest
 
 from one_node.backup_site import BackupSite
 from one_node.local_node import local_node
+from qkms.backups.parts import parse_part
+from qkms.backups.segment_files import read_segment, walk_frames
 from qkms.crypto import segment
-from qkms.fs.parts import parse_part
-from qkms.fs.segment_files import read_segment, walk_frames
 from qkms_client import AsyncClient, errors
 from qkms_client.flows.recovery import restore as flow
+from qkms_node.service.backups import capture as backup
 from qkms_node.service.backups import continuous
-from qkms_node.service.cluster import backup
 from qkms_node.service.restore.preparation import Preparation
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

@@ -21,8 +21,8 @@ from qkms.v1 import cluster_pb2_grpc
 from qkms_chaos.canary import search_tree
 from qkms_client import AsyncClient
 from qkms_client import errors as e
-from qkms_client.formats.backup_file import join_share_texts, open_backup, read_info, verify
-from qkms_client.formats.backup_signer import UNCHECKED
+from qkms_client.backups.backup_file import join_share_texts, open_backup, read_info, verify
+from qkms_client.backups.backup_signer import UNCHECKED
 from qkms_client.types import EpochState, NodeStatus
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import SealSection

@@ -9,14 +9,14 @@ from datetime import UTC, datetime
 from itertools import dropwhile
 from pathlib import Path
 
+from qkms.backups.parts import PartIndex, parse_part
+from qkms.backups.places import place_segment
+from qkms.backups.segment_files import SUFFIX, Segment, StoredFrame, read_segment, scan_segment
 from qkms.branches import Branch
 from qkms.crypto.backup import unwrap_file_key
 from qkms.crypto.recovery import RecoveryKey
 from qkms.errors import BackupRejected, CryptoError
 from qkms.fs import lookup
-from qkms.fs.parts import PartIndex, parse_part
-from qkms.fs.places import place_segment
-from qkms.fs.segment_files import SUFFIX, Segment, StoredFrame, read_segment, scan_segment
 from qkms.positions import Position
 from qkms_client.errors import BackupInvalid
 from qkms_client.types.frozen import frozen

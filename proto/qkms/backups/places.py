@@ -10,9 +10,9 @@ from os import SEEK_END
 from pathlib import Path
 
 from qkms.audit import fields_of
+from qkms.backups.segment_files import Segment
 from qkms.branches import ID_BYTES, Mark, Place
 from qkms.fs import lookup
-from qkms.fs.segment_files import Segment
 from qkms.v1 import cluster_pb2 as pb
 
 _LABEL = re.compile(rf"(?:[^@]*@){{4}}([0-9]+)\.([0-9a-f]{{{2 * ID_BYTES}}})@")

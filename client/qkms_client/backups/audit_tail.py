@@ -17,14 +17,14 @@ from itertools import takewhile
 from pathlib import Path
 
 from qkms.audit import AuditBroken, Head, append, fields_of, follow, head_of, number_of
+from qkms.backups.parts import PartIndex, parse_part
+from qkms.backups.places import place_audit_copy, read_last_line
 from qkms.branches import Branch
 from qkms.fs import lookup
-from qkms.fs.parts import PartIndex, parse_part
-from qkms.fs.places import place_audit_copy, read_last_line
 from qkms.plurals import count_of, pluralise
+from qkms_client.backups.history_ends import Survey, find_covered
 from qkms_client.errors import ExportInvalid
 from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
-from qkms_client.formats.history_ends import Survey, find_covered
 from qkms_client.types.frozen import frozen
 
 MAX_LINE_BYTES = 64 * 1024

@@ -31,7 +31,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.ledger.state import State
-from qkms_node.service.cluster.supersession_files import Mark, load_mark, locate_rehearsal_mark, save_mark
+from qkms_node.service.disasters.supersession_files import Mark, load_mark, locate_rehearsal_mark, save_mark
 from qkms_node.service.ledger.store import LedgerStore
 
 log = structlog.get_logger(__name__)

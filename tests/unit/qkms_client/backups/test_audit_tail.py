@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 import pytest
 
 from qkms.audit import MUTATIONS_GENESIS, Head, append, check_chain, head_of
+from qkms_client.backups.audit_tail import describe_left_out, read_tail
+from qkms_client.backups.history_ends import Survey
 from qkms_client.errors import ExportInvalid
-from qkms_client.formats.audit_tail import describe_left_out, read_tail
-from qkms_client.formats.history_ends import Survey
 
 
 def extend(lines, count, first_s):

@@ -20,9 +20,9 @@ from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import State
 from qkms_node.release import RELEASE
-from qkms_node.service.cluster.certificates import Certificates
-from qkms_node.service.cluster.exposure_report import ExposureView
+from qkms_node.service.enrolment.renewal import Certificates
 from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.root_epochs.exposure_report import ExposureView
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.telemetry.findings import Summary
 

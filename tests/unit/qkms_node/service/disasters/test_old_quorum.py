@@ -13,7 +13,7 @@ from qkms.tls.node_identity import CallerRefused, NoConnection
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.config.node import load
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
-from qkms_node.service.cluster import old_quorum
+from qkms_node.service.disasters import old_quorum
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 OLD = [MemberRecord(node, f"{node}:7000", f"{node}:7001", node, MemberRole.VOTER) for node in "abc"]

@@ -14,11 +14,11 @@ from qkms.fs import lookup
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.files import remove, store, sync_folder
 from qkms_node.consensus.survivor import NotASurvivor, Survivor
-from qkms_node.service.cluster import losses
 from qkms_node.service.cluster.member_file import load_members
-from qkms_node.service.cluster.old_quorum import find_live_quorum
 from qkms_node.service.cluster.site_file import list_known_witnesses, load_sites
-from qkms_node.service.cluster.supersession_files import locate_rehearsal_mark
+from qkms_node.service.disasters import losses
+from qkms_node.service.disasters.old_quorum import find_live_quorum
+from qkms_node.service.disasters.supersession_files import locate_rehearsal_mark
 from qkms_node.service.newest_change import find_newer_changes
 
 _TAKE_OVER = """\

@@ -15,11 +15,11 @@ from typing import BinaryIO
 
 from google.protobuf.message import DecodeError
 
+from qkms.backups.parts import parse_part
 from qkms.crypto import segment
 from qkms.crypto.segment import HEAD_BYTES, FrameHead
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
-from qkms.fs.parts import parse_part
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
 

@@ -16,6 +16,8 @@ from typing import BinaryIO
 from cryptography import x509
 from google.protobuf.message import DecodeError
 
+from qkms.backups.places import place_backup
+from qkms.backups.segment_files import decode_position
 from qkms.branches import Place
 from qkms.crypto.backup import (
     CHUNK_BYTES,
@@ -38,14 +40,12 @@ from qkms.fs.passphrases import (
     list_windows_candidates,
     parse_passphrase,
 )
-from qkms.fs.places import place_backup
-from qkms.fs.segment_files import decode_position
 from qkms.positions import Position
 from qkms.redacted import Redacted
 from qkms.v1 import cluster_pb2 as pb
+from qkms_client.backups.backup_signer import explain_doubt
 from qkms_client.codec import mapping
 from qkms_client.errors import AnswerNotUnderstood, BackupInvalid, RecoveryFailed
-from qkms_client.formats.backup_signer import explain_doubt
 from qkms_client.types.history import History
 from qkms_client.types.roots import BackupCheck, BackupInfo
 

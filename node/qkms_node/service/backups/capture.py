@@ -3,7 +3,7 @@
 The backup is made from a node's memory, in a thread, while commands continue to be applied. Nothing stored on the
 nodes can decrypt it, only the backup key, which is held as recovery shares or derived from a passphrase.
 Its secret keeps the protection of QKD. Before a backup without one, the ledger records the roots as exposed.
-`qkms.crypto.backup` defines the format, and `qkms.pki.backup_signature` the signature.
+`qkms.crypto.backup` defines the format, and `qkms.backups.signature` the signature.
 """
 
 import asyncio
@@ -16,14 +16,14 @@ from dataclasses import dataclass, field
 import msgspec
 import structlog
 
+from qkms.backups.places import encode_marks
+from qkms.backups.segment_files import encode_position
+from qkms.backups.signature import Signer
 from qkms.crypto.backup import FILE_KEY_BYTES, encrypt_chunks, frame, preamble, wrap_file_key
 from qkms.crypto.kem import HybridPublicKey
 from qkms.crypto.segment import derive_branch
 from qkms.errors import CryptoError
-from qkms.fs.places import encode_marks
-from qkms.fs.segment_files import encode_position
 from qkms.net.sockets import is_own_address
-from qkms.pki.backup_signature import Signer
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
@@ -36,13 +36,14 @@ from qkms_node.ledger.history.marks import read_branch
 from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.roots import exposure
-from qkms_node.ledger.roots.records import EpochState, RootRecord
+from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.roots.recovery import present_set
+from qkms_node.ledger.roots.restore import IN_USE
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import snapshot
 from qkms_node.pki import tls_files
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.cluster.supersession import Supersession
+from qkms_node.service.disasters.supersession import Supersession
 from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness
 from qkms_node.service.ledger.proposer import Proposer, make_request
 from qkms_node.service.ledger.store import LedgerStore
@@ -52,7 +53,6 @@ from qkms_node.service.root_store.roots import RootStore
 log = structlog.get_logger(__name__)
 
 MESSAGE_BYTES = 256 * 1024
-IN_USE = frozenset({EpochState.ACTIVE, EpochState.RETIRED})
 NO_RECOVERY_KEY = "the cluster has no recovery key; create that key with `qkms recovery init`"
 
 

@@ -13,7 +13,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger import state
 from qkms_node.ledger.keys import discarding
 from qkms_node.ledger.keys.records import TransitRecord
-from qkms_node.service.cluster import exposure_report
+from qkms_node.service.root_epochs import exposure_report
 
 
 async def report_on_exposed(*key_ids):

@@ -7,10 +7,10 @@ from typing import BinaryIO
 
 import click
 
+from qkms_client.backups.backup_file import make_seekable, read_info
 from qkms_client.cli import secrets
 from qkms_client.cli.data import open_input
 from qkms_client.cli.output import warn
-from qkms_client.formats.backup_file import make_seekable, read_info
 
 
 def read_backup_secret(

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
+from qkms.backups.places import has_audit_copies
 from qkms.branches import Branch
-from qkms.fs.places import has_audit_copies
+from qkms_client.backups.backup_file import OpenedBackup
+from qkms_client.backups.inventory import StoredHistory, take_inventory
+from qkms_client.backups.segments import format_time
 from qkms_client.errors import BackupInvalid, RecoveryFailed
-from qkms_client.formats.backup_file import OpenedBackup
-from qkms_client.formats.inventory import StoredHistory, take_inventory
-from qkms_client.formats.segments import format_time
 from qkms_client.types.enums import HistoryCause
 from qkms_client.types.history import History, lacks_base
 

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import click
 
+from qkms.backups.places import has_audit_copies
+from qkms.backups.segment_files import FOLDER
 from qkms.fs import lookup
-from qkms.fs.places import has_audit_copies
-from qkms.fs.segment_files import FOLDER
 from qkms.plurals import count_of
+from qkms_client.backups.backup_file import is_made_before
+from qkms_client.backups.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
+from qkms_client.backups.segments import format_time, reject_broken_link
 from qkms_client.cli.output import warn
-from qkms_client.formats.backup_file import is_made_before
-from qkms_client.formats.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
-from qkms_client.formats.segments import format_time, reject_broken_link
 
 _ADVICE = "name the backup to restore"
 _BRANCH_ADVICE = "choose one with --branch"

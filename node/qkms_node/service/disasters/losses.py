@@ -36,8 +36,8 @@ from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import restore
 from qkms_node.pki.csr import node_uri
-from qkms_node.service.cluster.supersession import Supersession
-from qkms_node.service.cluster.supersession_files import Mark, load_mark, save_mark
+from qkms_node.service.disasters.supersession import Supersession
+from qkms_node.service.disasters.supersession_files import Mark, load_mark, save_mark
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore

@@ -5,7 +5,7 @@ import pytest
 
 from qkms.crypto.backup import preamble
 from qkms.v1 import cluster_pb2 as pb
-from qkms_client.cli.backup_choice import choose_backup
+from qkms_client.cli.commands.backups.backup_choice import choose_backup
 
 
 def write(folder, histories):

@@ -11,10 +11,7 @@ from typing import BinaryIO
 
 from cryptography import x509
 
-from qkms.crypto.unreadable import UNREADABLE
-from qkms.errors import BackupRejected
-from qkms.fs import lookup
-from qkms.pki.backup_signature import (
+from qkms.backups.signature import (
     Signature,
     locate_signature,
     parse_signature,
@@ -22,6 +19,9 @@ from qkms.pki.backup_signature import (
     verify_content,
     verify_signer,
 )
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.errors import BackupRejected
+from qkms.fs import lookup
 from qkms_client.types.roots import BackupInfo
 
 UNCHECKED: Sequence[x509.Certificate] = ()

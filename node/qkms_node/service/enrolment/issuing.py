@@ -36,7 +36,7 @@ from qkms_node.ledger.members.records import MemberRecord
 from qkms_node.pki.ca import Issued, sign_node
 from qkms_node.pki.csr import check_csr, check_renewal, hosts_of, node_uri
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.cluster.signing import Signing
+from qkms_node.service.enrolment.signing import Signing
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore

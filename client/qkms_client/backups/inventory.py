@@ -12,15 +12,14 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 
+from qkms.backups.places import place_audit_copy, place_segment
+from qkms.backups.segment_files import FOLDER, Segment
+from qkms.backups.signature import locate_signature, read_signature, verify_content
 from qkms.branches import Branch, Place, list_branches
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
-from qkms.fs.places import place_audit_copy, place_segment
-from qkms.fs.segment_files import FOLDER, Segment
-from qkms.pki.backup_signature import locate_signature, read_signature, verify_content
 from qkms.positions import Position
-from qkms_client.errors import BackupInvalid
-from qkms_client.formats.backup_file import (
+from qkms_client.backups.backup_file import (
     OpenedBackup,
     is_made_before,
     read_history_start,
@@ -28,13 +27,14 @@ from qkms_client.formats.backup_file import (
     read_place,
     read_position,
 )
-from qkms_client.formats.segments import (
+from qkms_client.backups.segments import (
     SegmentChain,
     convert_time,
     describe_unreadable,
     format_time,
     list_segments,
 )
+from qkms_client.errors import BackupInvalid
 from qkms_client.types.history import History
 from qkms_client.types.roots import BackupInfo
 

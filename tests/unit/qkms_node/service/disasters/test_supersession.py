@@ -13,8 +13,8 @@ from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.roots.records import NodeRecord
 from qkms_node.ledger.store.snapshot import snapshot
-from qkms_node.service.cluster.supersession import Supersession
-from qkms_node.service.cluster.supersession_files import load_mark, locate_rehearsal_mark
+from qkms_node.service.disasters.supersession import Supersession
+from qkms_node.service.disasters.supersession_files import load_mark, locate_rehearsal_mark
 from qkms_node.service.ledger.store import LedgerStore
 
 ALONE = HistoryCause.CONTINUED_ALONE

@@ -30,7 +30,7 @@ from qkms_node.pki import tls_files
 from qkms_node.pki.ca import Issued
 from qkms_node.pki.csr import make_csr, make_csr_for
 from qkms_node.pki.expiry import describe_end
-from qkms_node.service.cluster.signing import Signing
+from qkms_node.service.enrolment.signing import Signing
 from qkms_qkd.http.tls import TlsFiles
 
 log = structlog.get_logger(__name__)
