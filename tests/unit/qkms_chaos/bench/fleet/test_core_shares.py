@@ -5,8 +5,9 @@ import os
 import pytest
 from click.testing import CliRunner
 
-from qkms_chaos.bench.fleet import command, core_shares
+from qkms_chaos.bench.fleet import command
 from qkms_chaos.bench.fleet.run import ServicesResult
+from qkms_chaos.bench.measure import core_shares
 from qkms_chaos.bench.measure.core_shares import Controller, CoreShares, find_controller
 
 
