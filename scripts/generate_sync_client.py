@@ -15,7 +15,7 @@ CLIENT = Path(__file__).resolve().parent.parent / "client" / "qkms_client"
 GENERATED = (
     *("access", "audit", "batch", "cluster", "crypto", "files", "keys", "leasing", "lifecycle"),
     *("approvals", "members", "roots", "sessions", "signing", "sites", "issuers", "tenants", "tokens", "watch"),
-    *("certificates", "logins", "restore", "usage", "many_keys"),
+    *("certificates", "logins", "restore", "usage", "many_keys", "setup"),
 )
 REPLACED = (
     ("qkms_client.aio.", "qkms_client.sync."),

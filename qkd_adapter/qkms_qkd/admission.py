@@ -12,11 +12,10 @@ import math
 from collections.abc import Container
 from dataclasses import dataclass
 
+from qkms.record_limits import MAX_QBER
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus, QkdKey
 
-MAX_QBER = 0.11
-"""Above this value 1 - 2 H2(e) is negative: no secret key can be distilled (Shor and Preskill 2000)."""
 MAX_AGE_S = 86_400.0
 MAX_STOCK_AGE_MS = 30 * 86_400_000
 """The default of nodes and planner."""

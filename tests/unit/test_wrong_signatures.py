@@ -20,12 +20,13 @@ from foreign_keys.foreign_ca import ForeignCa
 from foreign_keys.signing_keys import KEYS, key
 from other_servers.other_programs import program
 from qkms.backups import signature as backup_signature
+from qkms.issuers import jwks
 from qkms.pki import algorithms
 from qkms.pki.authority import CsrRefused, Subject
 from qkms.pki.chains import is_issued_by, to_pem
 from qkms.pki.leaf import build_name, private_pem
 from qkms.pki.signing_requests import read_request
-from qkms_node.access import jwks, jwts
+from qkms_node.access import jwts
 from qkms_node.pki import csr
 
 NODE = "spiffe://example/node/node-1"

@@ -22,6 +22,7 @@ from qkms_client.aio.members import AsyncMemberCalls
 from qkms_client.aio.restore import AsyncRestoreCalls
 from qkms_client.aio.roots import AsyncRootCalls
 from qkms_client.aio.sessions import AsyncSessionCalls
+from qkms_client.aio.setup import AsyncSetupCalls
 from qkms_client.aio.signing import AsyncSigningCalls
 from qkms_client.aio.sites import AsyncSiteCalls
 from qkms_client.aio.tenants import AsyncTenantCalls
@@ -34,6 +35,7 @@ from qkms_client.types.arguments import checked_calls
 @checked_calls
 class AsyncClient(
     AsyncManyKeysCalls,
+    AsyncSetupCalls,
     AsyncKeyCalls,
     AsyncLifecycleCalls,
     AsyncLeaseCalls,

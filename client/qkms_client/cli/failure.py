@@ -27,13 +27,13 @@ UNKNOWN = 5
 UNTRUSTED = 6
 """A ciphertext, signature, MAC, session peer or audit chain failed verification. Do not use it."""
 SOME_FAILED = 7
-"""Some items of a batch, or keys of a selection, failed. The output says which and why."""
+"""Some items of a batch, keys of a selection, or writes of `apply` failed. The output says which and why."""
 NOT_WRITTEN = 8
 """The result could not be written; the cluster has not changed."""
 DONE_UNSEEN = 9
 """The change took effect, but the command was interrupted or its result could not be written."""
 WARNED = 10
-"""`status --check`: the cluster works, but there are warnings."""
+"""`status --check`: the cluster works, but there are warnings. `apply --dry-run`: something differs."""
 
 _UNTRUSTED = (e.CiphertextMalformed, e.CiphertextRejected, e.SessionRejected, e.BackupInvalid)
 RETRY_FIELDS = ("expected_primary_version", "expected_epoch")
@@ -48,10 +48,10 @@ EXIT_CODES = {
     4: "temporarily unavailable; nothing changed, run the command again later",
     5: "outcome unknown; run the command again with the --request-id shown",
     6: "a ciphertext, signature, MAC, session peer or audit chain failed verification; do not use it",
-    7: "some items of a --batch, or keys of a selection, failed; the output says which and why",
+    7: "some items of a --batch, keys of a selection, or writes of apply failed; the output says which and why",
     8: "the result could not be written; nothing changed, fix the output and run the command again",
     9: "the change took effect, but its result was not shown; run the command again with the --request-id shown",
-    10: "status --check: the cluster works, but there are warnings",
+    10: "status --check: the cluster works, but there are warnings; apply --dry-run: something differs",
     130: "interrupted; nothing changed",
 }
 
@@ -60,7 +60,9 @@ def exit_code(error: e.QkmsError) -> int:
     """The exit code of a command that ended with `error`."""
     if isinstance(error, e.OutcomeUnknown):
         return UNKNOWN
-    if isinstance(error, (e.ProfileInvalid, e.ExportInvalid, e.PrivateKeyInvalid, e.RecoveryFailed)):
+    if isinstance(
+        error, (e.ProfileInvalid, e.ExportInvalid, e.PrivateKeyInvalid, e.RecoveryFailed, e.SetupInvalid)
+    ):
         return USAGE
     if isinstance(error, _UNTRUSTED):
         return UNTRUSTED
@@ -87,7 +89,7 @@ def explanation(error: e.QkmsError, retry_advice: str = "", command: click.Conte
         command: The command that failed. The text then names its arguments in place of the API's fields.
     """
     # A profile's fields are the user's own words, and an approver must read the same text as the requester.
-    if isinstance(error, e.ProfileInvalid | e.ApprovalRequired):
+    if isinstance(error, e.ProfileInvalid | e.SetupInvalid | e.ApprovalRequired):
         command = None
     names = name_arguments(command.command.params, command.params) if command else {}
     message = reword_subject(error.message, names) if isinstance(error, e.InvalidField) else error.message

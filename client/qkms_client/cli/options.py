@@ -17,7 +17,7 @@ from qkms_client.cli.effects import effects
 from qkms_client.cli.output import warn
 from qkms_client.cli.pairs import literal_option
 from qkms_client.cli.periods import Period
-from qkms_client.types.enums import Grade
+from qkms_client.types.enums import GRADES
 
 if TYPE_CHECKING:
     from qkms_client.cli.command_client import CommandClient
@@ -32,8 +32,6 @@ MAX_UINT32 = 2**32 - 1
 
 RUNNING = f"{__name__}.running"
 """The entry of click's `meta` with the context of the running command, whose arguments an error names."""
-
-GRADES = {"pqc": Grade.PQC, "qkd": Grade.QKD, "qkd+pqc": Grade.QKD_PQC}
 
 
 @dataclass(frozen=True)

@@ -4,11 +4,11 @@ Rules and principals that can match nothing: older nodes accept them. Oversized 
 rejects them before the node sees them, and names neither field nor limit.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from google.protobuf.message import Message
 
-from qkms.access_patterns import check_principal, find_errors
+from qkms.access_patterns import Problem, check_principal, find_errors
 from qkms.crypto import limits
 from qkms.v1 import crypto_pb2
 from qkms_client.errors import BY_REASON, FieldViolation, InvalidField, QkmsError
@@ -20,13 +20,18 @@ def validate_rules(rules: Iterable[Rule]) -> list[Rule]:
     """Returns the rules. Raises InvalidField."""
     rules = list(rules)
     for number, rule in enumerate(rules):
-        for field, problem in find_errors(rule.actions, rule.keys, allow=rule.allow):
+        for field, problem in list_rule_problems(rule):
             raise _build_error(f"rules[{number}].{field}", problem)
-        if rule.own_keys and not rule.allow:
-            raise _build_error(f"rules[{number}].own_keys", "is a condition, and a deny has none")
-        if rule.creators and not rule.own_keys:
-            raise _build_error(f"rules[{number}].creators", "needs own_keys")
     return rules
+
+
+def list_rule_problems(rule: Rule) -> Iterator[Problem]:
+    """Yields the reasons to refuse a rule, each with its field."""
+    yield from find_errors(rule.actions, rule.keys, allow=rule.allow)
+    if rule.own_keys and not rule.allow:
+        yield "own_keys", "is a condition, and a deny has none"
+    if rule.creators and not rule.own_keys:
+        yield "creators", "needs own_keys"
 
 
 def validate_principals(patterns: Iterable[str]) -> list[str]:

@@ -10,9 +10,14 @@ _KMIP_MARKS = ("kmip-activated", "kmip-deactivated")
 """The cluster keeps these labels on a key that is no KMIP object."""
 
 
+def list_kept_marks(key: Key) -> dict[str, str]:
+    """Returns the labels that stay when an update replaces all labels."""
+    return {name: key.labels[name] for name in _KMIP_MARKS if name in key.labels and not key.kmip}
+
+
 def list_dropped_labels(key: Key, labels: Mapping[str, str]) -> list[str]:
     """Returns the labels, as `name=value`, that the key would lose if `labels` replaced all of them."""
-    kept = {*labels, *(() if key.kmip else _KMIP_MARKS)}
+    kept = {*labels, *list_kept_marks(key)}
     return [f"{name}={value}" for name, value in sorted(key.labels.items()) if name not in kept]
 
 

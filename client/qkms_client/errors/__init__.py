@@ -24,6 +24,7 @@ from qkms_client.errors.local import (
     SessionNotAuthenticated,
     SessionNotEstablished,
     SessionRejected,
+    SetupInvalid,
     UpgradeRequired,
 )
 from qkms_client.errors.members import (
@@ -242,6 +243,7 @@ __all__ = [
     "SessionNotFound",
     "SessionRejected",
     "SessionStateConflict",
+    "SetupInvalid",
     "ShuttingDown",
     "StoreExhausted",
     "TenantExists",

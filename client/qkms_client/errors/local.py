@@ -10,6 +10,13 @@ class ProfileInvalid(QkmsError):
     advice = "correct the file, field or variable that the message names"
 
 
+class SetupInvalid(QkmsError):
+    """A setup file cannot be applied, and nothing was changed; the message names the file, entry and field."""
+
+    default_reason = "SETUP_INVALID"
+    advice = "correct what the message names; docs/develop/setup.md lists the fields"
+
+
 class SessionNotEstablished(QkmsError):
     """The peer did not respond in time; retry with the same PendingSession to keep waiting."""
 

@@ -23,6 +23,7 @@ from qkms_client.sync.members import MemberCalls
 from qkms_client.sync.restore import RestoreCalls
 from qkms_client.sync.roots import RootCalls
 from qkms_client.sync.sessions import SessionCalls
+from qkms_client.sync.setup import SetupCalls
 from qkms_client.sync.signing import SigningCalls
 from qkms_client.sync.sites import SiteCalls
 from qkms_client.sync.tenants import TenantCalls
@@ -34,6 +35,7 @@ from qkms_client.types.arguments import checked_calls
 @checked_calls
 class Client(
     ManyKeysCalls,
+    SetupCalls,
     KeyCalls,
     LifecycleCalls,
     LeaseCalls,

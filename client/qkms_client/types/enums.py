@@ -60,6 +60,10 @@ class Grade(_Number):
         return self is Grade.QKD_PQC and required in (Grade.PQC, Grade.QKD)
 
 
+GRADES = {"pqc": Grade.PQC, "qkd": Grade.QKD, "qkd+pqc": Grade.QKD_PQC}
+"""The grades that a key or a rule can require, as commands and files name them."""
+
+
 class Algorithm(StrEnum):
     """Algorithms of keys, with the calls that each supports."""
 

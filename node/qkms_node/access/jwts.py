@@ -13,8 +13,8 @@ from typing import Any
 
 import jwt
 
+from qkms.issuers.jwks import ALGORITHMS, Jwk, list_algorithms
 from qkms_node.access.claims import Claims
-from qkms_node.access.jwks import ALGORITHMS, Jwk, list_algorithms
 from qkms_node.errors import QkmsError
 
 MAX_BYTES = 16 * 1024

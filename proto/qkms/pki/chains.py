@@ -6,6 +6,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.pem import normalize_pem
 
 MAX_DEPTH = 8
 
@@ -59,3 +60,11 @@ def to_pem(certificates: Iterable[x509.Certificate]) -> bytes:
 def der_to_pem(*certificates: bytes) -> bytes:
     """Converts certificates from DER to one PEM file. Raises UNREADABLE."""
     return to_pem(map(x509.load_der_x509_certificate, certificates))
+
+
+def keep_certificates(text: str) -> str:
+    """Returns only the certificates of PEM text, which may also have a key. Raises ValueError."""
+    try:
+        return to_pem(x509.load_pem_x509_certificates(normalize_pem(text.encode()))).decode()
+    except UNREADABLE:
+        raise ValueError("is not a certificate in PEM") from None

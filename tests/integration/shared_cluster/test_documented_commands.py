@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from rich.console import Console
 
 from qkms.pki.authority import Subject, certificate_request
-from qkms_client.cli.failure import DONE, REFUSED, SOME_FAILED, UNAVAILABLE, USAGE
+from qkms_client.cli.failure import DONE, REFUSED, SOME_FAILED, UNAVAILABLE, USAGE, WARNED
 from qkms_client.errors import KeyExists
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
@@ -104,6 +104,7 @@ SUBSTITUTED = {
 
 # Expected exit code and text of commands that are shown for a refusal, come too early here, or must print more.
 ENDS = {
+    "qkms apply setup.toml --dry-run": (WARNED, "to create"),
     "qkms cluster add": (DONE, "add --kme-url"),
     "qkms backup restore": (REFUSED, "CLUSTER_NOT_EMPTY"),
     "qkms decrypt-file dump.sql.age --out": (DONE, ""),
@@ -139,7 +140,8 @@ def checkout(healthy: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         (tmp_path / name).write_text(f"what is in {name}")
     (tmp_path / "photos").mkdir()
     (tmp_path / "rows.json").write_text('{"id": 1, "card": "4111", "tenant": "7"}')
-    (tmp_path / "strict.toml").write_text('[[rules]]\nactions = ["crypto.*"]\n')
+    (tmp_path / "strict.toml").write_text('[[rules]]\nactions = ["crypto.*"]\nkeys = ["pay.*"]\n')
+    (tmp_path / "setup.toml").write_text((ROOT / "examples/shop/setup.toml").read_text() + '[keys."shop.more"]')
     pem = ec.generate_private_key(ec.SECP256R1()).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     (tmp_path / "key.pem").write_bytes(pem)
     shutil.copy(healthy.payments.profile.certificate, tmp_path / "stolen.pem")

@@ -43,11 +43,13 @@ from qkms_client.errors import (
     QkmsError,
     RecoveryFailed,
     SessionNotAuthenticated,
+    SetupInvalid,
 )
 from qkms_client.flows.audit.queries import audit_filter
 from qkms_client.flows.sessions.authentication import Authenticator
 from qkms_client.formats import audit_export, private_keys
 from qkms_client.profile import Profile, load_profile
+from qkms_client.setup.reading import read_setup
 from qkms_client.transport.failures import status
 from qkms_client.transport.identity import credentials
 from qkms_client.transport.members.directory import Directory
@@ -287,7 +289,7 @@ def _verified(raw: bytes) -> object:
 WRAPPING_KEYS = folder("kubernetes") / "kms.sock.keys"
 PEER = Authenticator(session_relay.profile("payments"), required=True)
 INPUT = folder("input")
-RULES = b'[[rules]]\nactions = ["crypto.*"]\ngrades = ["qkd+pqc"]\nper_minute = 60\nburst = 5\n'
+RULES = b'[[rules]]\nactions = ["crypto.*"]\nkeys = ["a"]\ngrades = ["qkd+pqc"]\nper_minute = 60\nburst = 5\n'
 AUDIT_TAIL = folder("audit tail") / "mutations.jsonl"
 
 DECODERS = (
@@ -468,7 +470,7 @@ DECODERS = (
     ),
     Decoder(
         "rules of a policy",
-        ("qkms_client.cli.commands.access.policy_rules",),
+        ("qkms_client.setup.reading",),
         file(
             INPUT / "rules.toml",
             lambda: decode_access.encode_rules(
@@ -485,6 +487,16 @@ DECODERS = (
             RULES.replace(b"60", b"9" * 30),
             RULES.replace(b"60", b'"\\u0663"'),
         ),
+    ),
+    Decoder(
+        "a setup file",
+        ("qkms_client.setup.reading",),
+        file(INPUT / "setup.toml", lambda: read_setup([INPUT / "setup.toml"], "example")),
+        b'prefix = "a"\nkeys.a = {rotation_period = "90d", labels = {b = "c"}}\n'
+        b'roles.a = {principals = ["service/a"], policies = ["a"]}\n'
+        + RULES.replace(b"[[rules]]", b"[[policies.a.rules]]"),
+        (SetupInvalid,),
+        regressions=(*NO_TOML, b'prefix = "a"\nkeys.a.rotation_period = "9999999999999999999d"'),
     ),
     Decoder(
         "base64 given to a command",

@@ -9,10 +9,11 @@ from jwt.utils import base64url_encode
 from decoders.proto import RSA_KEY
 from decoders.table import NO_TOML, Decoder, file, folder, text
 from protocols.signed_by_aws import CALLER
+from qkms.issuers import jwks
 from qkms.pki.authority import Authority
 from qkms_client.errors import InvalidField
 from qkms_client.formats import cloud_imports
-from qkms_node.access import jwks, jwts
+from qkms_node.access import jwts
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip import ttlv
 from qkms_node.frontends.vault import api as vault_api
@@ -121,7 +122,7 @@ DECODERS = (
     ),
     Decoder(
         "public keys of an issuer in PEM",
-        ("qkms_node.access.jwks",),
+        ("qkms.issuers.jwks",),
         text(jwks.normalize_keys),
         ISSUER_KEY,
         (jwks.JwksInvalid,),
@@ -139,7 +140,7 @@ DECODERS = (
     ),
     Decoder(
         "JWK Set of an issuer",
-        ("qkms_node.access.jwks",),
+        ("qkms.issuers.jwks",),
         jwks.read_jwks,
         jwks.normalize_keys(ISSUER_KEY.decode()).encode(),
         (jwks.JwksInvalid,),

@@ -249,9 +249,9 @@ def test_the_command_line_manages_access(server: MemoryServer, tmp_path: Path, n
         ("", r"\[\[rules\]\]"),
         ('[[rules]]\nactoins = ["*"]', "unknown field actoins"),
         ('[[rules]]\nactions = "x"', "list of strings"),
-        ('[[rules]]\nactions = ["*"]\neffect = "maybe"', "must be allow or deny"),
+        ('[[rules]]\nactions = ["*"]\neffect = "maybe"', "must be one of allow, deny"),
         ('[[rules]]\nactions = ["*"]\ngrades = ["best"]', "'best' must be one of"),
-        ('[[rules]]\nactions = ["*"]\nper_minute = 5', "PER_MINUTE:BURST"),
+        ('[[rules]]\nactions = ["*"]\nper_minute = 5', "give both or neither"),
         ("rules = ", "cannot be read"),
     ],
 )

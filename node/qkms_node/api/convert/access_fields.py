@@ -7,19 +7,20 @@ from msgspec import UNSET
 
 from qkms import access_patterns
 from qkms.key_ids import is_mount, split_key_id
+from qkms.record_limits import (
+    MAX_BURST,
+    MAX_DESCRIPTION,
+    MAX_PATTERN,
+    MAX_PATTERNS,
+    MAX_PER_MINUTE,
+    MAX_QUOTA,
+    MAX_RULES,
+)
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.api.convert import fields
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.ledger.mounts.rules import resource_of
-
-MAX_RULES = 64
-MAX_PATTERNS = 32
-MAX_PATTERN = 256
-MAX_DESCRIPTION = 512
-MAX_PER_MINUTE = 6_000_000
-MAX_BURST = 1_000_000
-MAX_QUOTA = 10_000_000
 
 _TOKEN_ID = re.compile(r"[0-9a-f]{32}")
 

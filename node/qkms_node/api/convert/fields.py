@@ -11,10 +11,10 @@ from google.protobuf.duration_pb2 import Duration
 from qkms.crypto import limits
 from qkms.key_ids import KEY_ID_RULE, is_basic, is_key_id
 from qkms.plurals import count_of
+from qkms.record_limits import MAX_LABELS
 from qkms.v1 import common_pb2
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.keys.records import MAX_LABELS
 from qkms_node.service.ledger.freshness import Consistency, Level
 
 _LABEL = r"[A-Za-z0-9_-]{1,63}"

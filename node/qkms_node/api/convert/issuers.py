@@ -4,28 +4,18 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
 
-from cryptography import x509
-
-from qkms.crypto.unreadable import UNREADABLE
-from qkms.fs.pem import normalize_pem
-from qkms.pki.chains import to_pem
+from qkms.issuers.jwks import JwksInvalid, normalize_keys
+from qkms.pki.chains import keep_certificates
+from qkms.record_limits import DEFAULT_LOGIN_MS, MAX_CLAIMS, MAX_KEYS_BYTES, MAX_LOGIN_MS, MAX_TEXT, MIN_LOGIN_MS
 from qkms.required_claims import ClaimEdit, EditRefused, RequiredClaims, edit_claims
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.access.claims import check_template
-from qkms_node.access.jwks import JwksInvalid, normalize_keys
 from qkms_node.api.convert import access_fields, fields
 from qkms_node.api.convert.access_messages import format_etag
 from qkms_node.api.convert.mapping import MessageOf
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.issuers.commands import IssuerChanges
 from qkms_node.ledger.issuers.records import IssuerRecord, IssuerSettings, is_https_url
-
-DEFAULT_TTL_MS = 3_600_000
-MIN_TTL_MS = 10_000
-MAX_TTL_MS = 24 * 3_600_000
-MAX_TEXT = 512
-MAX_KEYS_BYTES = 32 * 1024
-MAX_CLAIMS = 16
 
 _settings = MessageOf(
     pb.IssuerSettings,
@@ -54,7 +44,7 @@ def parse_settings(message: pb.IssuerSettings, trust_domain: str) -> IssuerSetti
             "settings.claims",
             "is empty, so every token of this issuer could log in; require a claim, or sub=* to mean that",
         )
-    given.setdefault("ttl_ms", DEFAULT_TTL_MS)
+    given.setdefault("ttl_ms", DEFAULT_LOGIN_MS)
     return IssuerSettings(**given)
 
 
@@ -109,7 +99,7 @@ def _parse_fields(message: pb.IssuerSettings, trust_domain: str) -> dict[str, An
         "audience": _parse_text,
         "claims": _parse_claims,
         "principal": lambda field, value: _parse_template(field, value, trust_domain),
-        "ttl": lambda field, value: fields.milliseconds(field, value, MIN_TTL_MS, MAX_TTL_MS),
+        "ttl": lambda field, value: fields.milliseconds(field, value, MIN_LOGIN_MS, MAX_LOGIN_MS),
         "jwks": lambda field, value: value and _parse_keys(field, value),
         "jwks_url": lambda field, value: value and _parse_url(field, value),
         "ca": lambda field, value: value and _parse_ca(field, value),
@@ -160,11 +150,10 @@ def _parse_keys(field: str, value: str) -> str:
 
 
 def _parse_ca(field: str, value: str) -> str:
-    """Keeps only the certificates, in case the file also has a key."""
     try:
-        return to_pem(x509.load_pem_x509_certificates(normalize_pem(_limit(field, value).encode()))).decode()
-    except UNREADABLE:
-        raise InvalidField(field, "is not a certificate in PEM") from None
+        return keep_certificates(_limit(field, value))
+    except ValueError as error:
+        raise InvalidField(field, str(error)) from None
 
 
 def _limit(field: str, value: str) -> str:

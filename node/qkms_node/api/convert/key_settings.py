@@ -9,17 +9,14 @@ from typing import Any
 from google.protobuf.duration_pb2 import Duration
 from msgspec import UNSET
 
+from qkms.record_limits import MAX_LEAD_TIME_MS, MAX_PERIOD_MS, MAX_QBER, MAX_STALENESS_MS
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.convert import access_fields, fields
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import CreateKey, KeyChanges, Request
-from qkms_qkd.admission import MAX_QBER
 
-MAX_STALENESS_MS = 3_600_000
-MAX_LEAD_TIME_MS = 366 * 24 * 3600 * 1000
-MAX_PERIOD_MS = 3_653 * 24 * 3600 * 1000
 _LABEL = "labels."
 
 

@@ -11,9 +11,9 @@ from urllib.request import getproxies_environment
 
 import httpx
 
+from qkms.issuers.jwks import MAX_KEYS, Jwk, JwksInvalid, read_jwks
 from qkms.net.proxies import is_direct
 from qkms.tls.handshakes import guard_handshake
-from qkms_node.access.jwks import MAX_KEYS, Jwk, JwksInvalid, read_jwks
 from qkms_node.access.jwts import quote
 from qkms_node.ledger.issuers.records import is_https_url
 

@@ -24,8 +24,8 @@ import structlog
 from qkms.faults import fault
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
+from qkms.issuers.jwks import JwksInvalid, read_jwks
 from qkms.sentences import Text
-from qkms_node.access.jwks import JwksInvalid, read_jwks
 from qkms_node.access.jwts import KeySet
 from qkms_node.ledger.issuers.records import IssuerRecord
 from qkms_node.service.ledger.freshness import Freshness

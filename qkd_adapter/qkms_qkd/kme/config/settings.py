@@ -14,7 +14,7 @@ import msgspec
 
 from qkms.addresses import split_address
 from qkms.fs.paths import configured_path
-from qkms_qkd.admission import MAX_QBER
+from qkms.record_limits import MAX_QBER
 from qkms_qkd.http.identity import SaeIdentity
 from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.kme.config.network_sections import NetworkSection, QuotaSection, network_problems, quota_problems

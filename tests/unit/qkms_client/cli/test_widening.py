@@ -17,8 +17,8 @@ from one_node.access_node import name as name
 from one_node.access_node import server as server
 from qkms_client import Client, Grade, Rule
 from qkms_client.cli.main import main
-from qkms_client.cli.widening.limits import compare_key
-from qkms_client.cli.widening.policies import compare_rules
+from qkms_client.widening.limits import compare_key
+from qkms_client.widening.policies import compare_rules
 from qkms_node.access import policy
 from sdk_rigs.profile_files import write_profile
 

@@ -10,7 +10,7 @@ from qkms.issuers.problems import join_names, list_overlaps, list_problems
 from qkms.issuers.terms import Terms
 from qkms_client.cli.confirmation import confirm
 from qkms_client.cli.output import warn
-from qkms_client.cli.widening.review import UNREADABLE
+from qkms_client.cli.review import UNREADABLE
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types.cluster import NodeStatus

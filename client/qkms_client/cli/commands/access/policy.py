@@ -13,11 +13,12 @@ from qkms_client.cli.commands.access.access_warnings import warn_about_context_k
 from qkms_client.cli.commands.access.issuer_warnings import warn_about_administration
 from qkms_client.cli.commands.access.policy_rules import rule_options, rules_of
 from qkms_client.cli.failure import REFUSED
-from qkms_client.cli.options import GRADES, Settings
+from qkms_client.cli.options import Settings
 from qkms_client.cli.output import deleted, print_json, print_lines, print_table, table, warn
-from qkms_client.cli.widening.policies import compare_rules, describe_conditions
-from qkms_client.cli.widening.review import report_replay, review, yes_option
+from qkms_client.cli.review import report_replay, review, yes_option
 from qkms_client.types.access import Explanation, Permissions, Policy
+from qkms_client.types.enums import GRADES
+from qkms_client.widening.policies import compare_rules, describe_conditions
 
 
 @click.group(cls=VerbGroup)

@@ -14,9 +14,9 @@ from qkms_client.cli.commands.access.access_warnings import doubt_principal, war
 from qkms_client.cli.confirmation import confirm
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import deleted, print_json, print_table
-from qkms_client.cli.widening.policies import compare_role
-from qkms_client.cli.widening.review import UNREADABLE, report_replay, review, yes_option
+from qkms_client.cli.review import UNREADABLE, report_replay, review, yes_option
 from qkms_client.types.access import AccessRole, Rule
+from qkms_client.widening.policies import compare_role
 
 if TYPE_CHECKING:
     from qkms_client.sync.client import Client
@@ -143,7 +143,7 @@ def _review_role(
     review(
         name,
         lambda: client.get_role(name),
-        lambda old: compare_role(old, principals, policies, partial(_read_rules, client)),
+        lambda old: compare_role(old.principals, old.policies, principals, policies, partial(_read_rules, client)),
         hint,
         yes=yes,
     )

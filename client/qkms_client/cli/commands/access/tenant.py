@@ -15,11 +15,11 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain_fields, print_json, print_lines, print_table, warn
 from qkms_client.cli.pairs import LabelName
 from qkms_client.cli.periods import Period
-from qkms_client.cli.widening.limits import compare_tenant
-from qkms_client.cli.widening.review import report_replay, review, yes_option
+from qkms_client.cli.review import report_replay, review, yes_option
 from qkms_client.descriptions.inventory import describe_period
 from qkms_client.errors import QkmsError
 from qkms_client.types.access import Grant, Tenant
+from qkms_client.widening.limits import compare_tenant
 
 if TYPE_CHECKING:
     from qkms_client.sync.client import Client

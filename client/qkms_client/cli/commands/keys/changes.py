@@ -15,7 +15,7 @@ from qkms_client.cli.commands.keys.usage import warn_about_callers
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.periods import confirm_period
-from qkms_client.cli.widening.review import report_replay
+from qkms_client.cli.review import report_replay
 from qkms_client.errors import QkmsError
 from qkms_client.types import Key
 from qkms_client.types.algorithms import SIGNATURES

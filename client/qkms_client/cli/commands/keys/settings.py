@@ -10,13 +10,13 @@ import click
 
 from qkms.cli.parameters import Duration
 from qkms_client.cli import options
-from qkms_client.cli.options import GRADES
 from qkms_client.cli.output import warn
 from qkms_client.cli.pairs import LabelName, literal_option, pairs
-from qkms_client.cli.widening.limits import KEY_RESTRICTIONS, compare_key
-from qkms_client.cli.widening.review import Risk, review
+from qkms_client.cli.review import Risk, review
 from qkms_client.descriptions.key_updates import is_due_at_once, list_dropped_labels, surprises_verifiers
 from qkms_client.types import Key
+from qkms_client.types.enums import GRADES
+from qkms_client.widening.limits import KEY_RESTRICTIONS, compare_key
 
 Option = Callable[[Any], Any]
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ledger_models.kmip_objects import build_record
 from ledgers.ledger_world import seeded
 from qkms_client import Grade, Key
-from qkms_client.cli.widening.limits import KEY_RESTRICTIONS, compare_key
+from qkms_client.widening.limits import KEY_RESTRICTIONS, compare_key
 from qkms_node.ledger.commands import KeyChanges
 from qkms_node.ledger.keys.widening import OF_KEY, list_widened
 from qkms_node.ledger.kmip.records import Restrictions, Usage, UsageLimits

@@ -15,6 +15,14 @@ KEY_RESTRICTIONS = (
     *("min_decrypt_version", "min_encrypt_version"),
 )
 """Settings whose new value does not show whether it relaxes the key. A flag, such as --allow-leases, does."""
+KEY_FLAGS = {
+    "allow_leases": (True, "lets services lease the key"),
+    "allow_older_versions": (True, "lets superseded versions sign and compute MACs"),
+    "allow_compromised_decrypt": (True, "lets compromised versions decrypt"),
+    "refuse_relays": (False, "accepts relayed QKD keys"),
+    "deletion_protection": (False, "lets its versions be destroyed"),
+}
+"""The value of each flag that allows more, and what it allows."""
 
 
 def compare_tenant(old: Tenant, given: Mapping[str, Any]) -> Iterator[str]:
@@ -52,3 +60,10 @@ def compare_key(old: Key, given: Mapping[str, Any]) -> Iterator[str]:
         oldest = getattr(old, name := f"min_{use}_version")
         if max(new[name], 1) < oldest:
             yield f"lets versions before {oldest} {use} again"
+
+
+def compare_key_flags(old: Key, given: Mapping[str, Any]) -> Iterator[str]:
+    """Like `compare_key`, for the flags."""
+    for name, (loose, effect) in KEY_FLAGS.items():
+        if given.get(name) == loose != getattr(old, name):
+            yield effect

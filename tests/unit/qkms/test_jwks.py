@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives import serialization as s
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from foreign_keys.issuer_keys import KEYS, to_jwk, to_pem
-from qkms_node.access.jwks import JwksInvalid, list_algorithms, normalize_keys, read_jwks
+from qkms.issuers.jwks import JwksInvalid, list_algorithms, normalize_keys, read_jwks
 
 
 @pytest.mark.parametrize("algorithm", KEYS)

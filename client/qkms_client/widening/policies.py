@@ -6,7 +6,7 @@ Other policies are not considered: they may still refuse the call, or have allow
 from collections.abc import Callable, Iterator, Sequence
 
 from qkms.access_patterns import ALLOWED_BY_DEFAULT, EXTERNAL, covers, match_actions
-from qkms_client.types.access import AccessRole, Rule
+from qkms_client.types.access import Rule
 
 
 def compare_rules(old: Sequence[Rule], new: Sequence[Rule]) -> Iterator[str]:
@@ -25,17 +25,18 @@ def compare_rules(old: Sequence[Rule], new: Sequence[Rule]) -> Iterator[str]:
 
 
 def compare_role(
-    old: AccessRole,
+    old_principals: Sequence[str],
+    old_policies: Sequence[str],
     principals: Sequence[str],
     policies: Sequence[str],
     read: Callable[[str], Sequence[Rule] | None],
 ) -> Iterator[str]:
     """Describes who gains an allow or loses a deny. `read`: the rules of a policy; None if they are unknown."""
     policies = [f"policies/{each.removeprefix('policies/')}" for each in policies]
-    joining = [each for each in principals if not _allows_principal(old.principals, each)]
-    leaving = [each for each in old.principals if not covers(principals, each)]
-    for name in old.policies:
-        if losing := leaving if name in policies else old.principals:
+    joining = [each for each in principals if not allows_principal(old_principals, each)]
+    leaving = [each for each in old_principals if not covers(principals, each)]
+    for name in old_policies:
+        if losing := leaving if name in policies else old_principals:
             rules = read(name)
             who = ", ".join(losing)
             if rules is None:
@@ -44,7 +45,7 @@ def compare_role(
                 if not rule.allow or _list_limited_defaults(rule):
                     yield f"no longer applies to {who} this rule of {name}: {describe_rule(rule)}"
     for name in policies:
-        gaining = joining if name in old.policies else principals
+        gaining = joining if name in old_policies else principals
         if gaining and ((rules := read(name)) is None or any(rule.allow for rule in rules)):
             yield f"gives {name} to {', '.join(gaining)}"
 
@@ -112,7 +113,8 @@ def _list_limited_defaults(rule: Rule) -> list[str]:
     return sorted(ALLOWED_BY_DEFAULT.intersection(rule.actions)) if rule.rate_limit else []
 
 
-def _allows_principal(patterns: Sequence[str], principal: str) -> bool:
+def allows_principal(patterns: Sequence[str], principal: str) -> bool:
+    """Whether an allow for the patterns covers this principal or pattern."""
     if principal.startswith(EXTERNAL):
         patterns = [each for each in patterns if each.startswith(EXTERNAL)]
     return covers(patterns, principal)
