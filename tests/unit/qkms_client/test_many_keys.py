@@ -90,7 +90,9 @@ def test_a_refused_command_line_changes_nothing(qkms, admin):
         "rotate other --dry-run",
         "rotate --all --prefix customer- --yes",
         "rotate --all --expected-primary-version 1 --yes",
-        "update --label tier=gold --yes",
+        "update --with-label tier=gold --yes",
+        "update --label tier=gold --allow-leases --yes",
+        "update --all --label tier=gold --yes",
         "update --all --etag 1 --allow-leases --yes",
         "retire --all --yes",
         "retire other 1 --older-versions --yes",
@@ -126,8 +128,8 @@ def test_a_failure_is_named_and_the_advice_finishes_the_run(qkms, admin):
     assert list_primaries(admin) == [2] * 4 + [1] + [2] * 8, "a key that awaits its erasure is never selected"
 
 
-def test_the_label_of_an_update_selects_without_a_key_and_replaces_with_one(qkms, admin):
-    qkms("keys", "update", "--label", "tier=gold", "--add-label", "owner=sales", "--yes")
+def test_an_update_selects_and_replaces_labels_with_different_options(qkms, admin):
+    qkms("keys", "update", "--with-label", "tier=gold", "--add-label", "owner=sales", "--yes")
     assert [key.labels for key in admin.list_keys()][:2] == [{"owner": "sales", "tier": "gold"}, {}]
     qkms("keys", "update", "other", "--label", "tier=gold")
     assert admin.get_key("other").labels == {"tier": "gold"}
@@ -236,3 +238,11 @@ async def test_with_approvers_each_key_needs_an_approval_and_a_refusal_stops_the
         erased, shown = await run_approved(carol, bob, bob.erase_key("customer-1"))
         assert erased.erase_time
         assert shown[-1] == "all use of the key ends now, and ALL ITS VERSIONS are erased after 1 day"
+
+
+def test_retiring_names_the_way_to_end_a_compromised_version(qkms, admin):
+    admin.rotate_key("other")
+    admin.compromise_version("other", 1, reason="leaked")
+    retire = ("keys", "retire", "other", "--older-versions", "--yes")
+    qkms(*re.search("run `qkms (.*?)`", qkms(*retire, code=7).stderr)[1].split())
+    assert "version 1 will be destroyed" in qkms(*retire).stdout

@@ -179,10 +179,10 @@ def update(settings: Settings, target: Target, etag: str, request_id: UUID | Non
     Examples:
       qkms keys update payments --rotation-period 90d --deletion-protection
       qkms keys update payments --add-label owner=billing
-      qkms keys update --label owner=billing --rotation-period 90d --yes
+      qkms keys update --with-label owner=billing --rotation-period 90d --yes
     """
     target.require_key(etag=etag)
-    wanted = arguments({"labels": ()} | given)
+    wanted = arguments(given)
     confirm_period(given["rotation_period"], yes=target.yes or target.dry_run)
     try:
         if target.selection is None:
@@ -211,7 +211,7 @@ def _update_one(
 
 def _plan_updates(wanted: dict[str, Any]) -> Task:
     if not wanted:
-        raise click.UsageError("nothing to update: give at least one setting. Without KEY, --label selects keys")
+        raise click.UsageError("nothing to update: give at least one setting")
     if wanted.get("min_decrypt_version"):
         warn("the callers of lower versions are not checked for a selection; `qkms keys usage` shows them")
     return Task(

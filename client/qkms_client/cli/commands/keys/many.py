@@ -27,8 +27,6 @@ from qkms_client.types.selection import KeyResult, KeySelection
 if TYPE_CHECKING:
     from qkms_client.sync.client import Client
 
-_HOW_TO_SELECT = "--prefix, --label, --overdue or --all"
-
 
 def check_prefix(_context: click.Context, _option: click.Parameter, prefix: str | None) -> str | None:
     """Refuses a prefix that no key can have, because its empty result would pass for an answer."""
@@ -46,17 +44,7 @@ _OPTIONS = (
     click.option("--all", "everything", is_flag=True, help="In place of KEY: every key that you may list."),
     click.option("--dry-run", is_flag=True, help="List the selected keys, and change nothing."),
 )
-_LABEL_AND_YES = (
-    click.option(
-        "--label",
-        "labels",
-        multiple=True,
-        metavar="NAME=VALUE",
-        help="In place of KEY: the keys with this label; may be repeated.",
-    ),
-    literal_option,
-    click.option("--yes", is_flag=True, help="Change the selected keys without asking."),
-)
+_YES = click.option("--yes", is_flag=True, help="Change the selected keys without asking.")
 
 
 @dataclass(frozen=True)
@@ -78,35 +66,41 @@ class Target:
 def target_options(*, has_label_and_yes: bool = False) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Adds KEY and the options of a selection, and passes them as `target`.
 
-    A command that `has_label_and_yes` of its own still gets its `labels`, unless they are part of a selection.
+    A command that `has_label_and_yes` of its own selects with --with-label. Otherwise an empty variable for KEY
+    would turn the new labels of one key into a selection of others.
     """
+    label = "--with-label" if has_label_and_yes else "--label"
+    how_to_select = f"--prefix, {label}, --overdue or --all"
+    help_ = "In place of KEY: the keys with this label; may be repeated."
+    label_option = click.option(label, "with_labels", multiple=True, metavar="NAME=VALUE", help=help_)
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(command)
         def combined(
             key: str | None,
             prefix: str | None,
+            with_labels: tuple[str, ...],
             overdue: bool,
             everything: bool,
             dry_run: bool,
             yes: bool,
             **rest: Any,
         ) -> Any:
-            labels = {} if key and has_label_and_yes else pairs(rest.pop("labels"), "--label")
+            if rest.get("labels") and not key:
+                raise click.UsageError(f"--label replaces labels, and needs KEY; {label} selects keys")
+            labels = pairs(with_labels, label)
             has_condition = bool(prefix is not None or labels or overdue)
             if bool(key) + has_condition + everything != 1:
-                raise click.UsageError(
-                    f"give KEY, or select keys with {_HOW_TO_SELECT}; --all excludes the others"
-                )
+                raise click.UsageError(f"give KEY, or select keys with {how_to_select}; --all excludes the others")
             try:
                 selection = None if key else KeySelection(prefix, labels, overdue, everything)
             except ValueError as error:
                 raise click.UsageError(f"{error}, perhaps because a variable is not set") from None
             if dry_run and key and not rest.get("older_versions"):
-                raise click.UsageError(f"--dry-run needs {_HOW_TO_SELECT} in place of KEY")
+                raise click.UsageError(f"--dry-run needs {how_to_select} in place of KEY")
             return command(target=Target(key or "", selection, dry_run, yes), **rest)
 
-        for option in reversed((*_OPTIONS, *(() if has_label_and_yes else _LABEL_AND_YES))):
+        for option in reversed((*_OPTIONS, label_option, *(() if has_label_and_yes else (literal_option, _YES)))):
             option(combined)
         return click.argument("key", required=False)(combined)
 
