@@ -223,6 +223,27 @@ def covers(patterns: Sequence[str], other: str) -> bool:
     return any(fnmatch.fnmatchcase(other, re.sub(r"[?\[]", r"[\g<0>]", each)) for each in patterns)
 
 
+def covers_principal(patterns: Sequence[str], other: str) -> bool:
+    """Like `covers`, for an allow's principals. Only a pattern for them allows the clients of another CA."""
+    return covers([each for each in patterns if each.startswith(EXTERNAL) == other.startswith(EXTERNAL)], other)
+
+
+def covers_key(patterns: Sequence[str], other: str) -> bool:
+    """Like `covers`, for an allow's keys.
+
+    Only `*` covers the actions without a key, and only a pattern with a colon reaches into mounts.
+    """
+    if "*" in patterns or other == "*":
+        return "*" in patterns
+    is_in_mount = ":" in other and "/" not in other
+    return covers([each for each in patterns if ":" in each or not is_in_mount], other)
+
+
+def covers_action(patterns: Sequence[str], other: str) -> bool:
+    """Whether the patterns together match every action that the pattern `other` matches."""
+    return match_actions(other) <= frozenset[str]().union(*map(match_actions, patterns))
+
+
 @lru_cache(maxsize=4_096)
 def match_actions(pattern: str) -> frozenset[str]:
     """Returns the actions that a pattern matches."""

@@ -19,12 +19,13 @@ from collections.abc import Iterator
 from itertools import batched, count, islice, product
 from typing import NamedTuple
 
+from qkms.access_patterns import covers_principal
 from qkms.record_limits import MAX_PATTERNS, MAX_RULES
 from qkms_client.setup.fields import OWNED, Records, Settings, kind_of
 from qkms_client.setup.writing import drop_defaults
 from qkms_client.types.access import Rule
 from qkms_client.types.setup import SetupStep
-from qkms_client.widening.policies import allows_principal, compare_rules
+from qkms_client.widening.policies import compare_rules
 
 
 class Deny(NamedTuple):
@@ -91,8 +92,8 @@ def _reduce_role(old: Settings, new: Settings | None) -> Settings | None:
     """Returns the role with the principals and policies of both states, or None if nothing is left."""
     if new is None:
         return None
-    staying = [each for each in old["principals"] if allows_principal(new["principals"], each)]
-    staying += [e for e in new["principals"] if e not in staying and allows_principal(old["principals"], e)]
+    staying = [each for each in old["principals"] if covers_principal(new["principals"], each)]
+    staying += [e for e in new["principals"] if e not in staying and covers_principal(old["principals"], e)]
     principals = tuple(sorted(staying[:MAX_PATTERNS]))
     policies = tuple(each for each in old["policies"] if each in new["policies"])
     return old | {"principals": principals, "policies": policies} if principals and policies else None

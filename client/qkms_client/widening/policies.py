@@ -5,7 +5,7 @@ Other policies are not considered: they may still refuse the call, or have allow
 
 from collections.abc import Callable, Iterator, Sequence
 
-from qkms.access_patterns import ALLOWED_BY_DEFAULT, EXTERNAL, covers, match_actions
+from qkms.access_patterns import ALLOWED_BY_DEFAULT, covers, covers_key, covers_principal, match_actions
 from qkms_client.types.access import Rule
 
 
@@ -33,7 +33,7 @@ def compare_role(
 ) -> Iterator[str]:
     """Describes who gains an allow or loses a deny. `read`: the rules of a policy; None if they are unknown."""
     policies = [f"policies/{each.removeprefix('policies/')}" for each in policies]
-    joining = [each for each in principals if not allows_principal(old_principals, each)]
+    joining = [each for each in principals if not covers_principal(old_principals, each)]
     leaving = [each for each in old_principals if not covers(principals, each)]
     for name in old_policies:
         if losing := leaving if name in policies else old_principals:
@@ -88,13 +88,7 @@ def _denies(other: Rule, _: Rule, key: str) -> bool:
 
 
 def _allows(other: Rule, rule: Rule, key: str) -> bool:
-    if key == "*":
-        patterns = [each for each in other.keys if each == "*"]
-    elif ":" in key and "/" not in key:  # only these patterns reach into mounts
-        patterns = [each for each in other.keys if each == "*" or ":" in each]
-    else:
-        patterns = list(other.keys)
-    return other.allow and covers(patterns, key) and _keeps_conditions(other, rule)
+    return other.allow and covers_key(other.keys, key) and _keeps_conditions(other, rule)
 
 
 def _keeps_conditions(old: Rule, new: Rule) -> bool:
@@ -111,10 +105,3 @@ def _keeps_conditions(old: Rule, new: Rule) -> bool:
 def _list_limited_defaults(rule: Rule) -> list[str]:
     """For these actions, an allow with a rate limit is a restriction."""
     return sorted(ALLOWED_BY_DEFAULT.intersection(rule.actions)) if rule.rate_limit else []
-
-
-def allows_principal(patterns: Sequence[str], principal: str) -> bool:
-    """Whether an allow for the patterns covers this principal or pattern."""
-    if principal.startswith(EXTERNAL):
-        patterns = [each for each in patterns if each.startswith(EXTERNAL)]
-    return covers(patterns, principal)

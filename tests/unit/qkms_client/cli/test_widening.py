@@ -4,6 +4,7 @@ import json
 import shlex
 from dataclasses import replace
 from itertools import product
+from types import SimpleNamespace
 from uuid import uuid4
 
 import click
@@ -17,9 +18,16 @@ from one_node.access_node import name as name
 from one_node.access_node import server as server
 from qkms_client import Client, Grade, Rule
 from qkms_client.cli.main import main
+from qkms_client.codec.decode_access import encode_rules
+from qkms_client.codec.decode_access import policy as decode_policy
+from qkms_client.codec.validation import list_rule_problems
 from qkms_client.widening.limits import compare_key
 from qkms_client.widening.policies import compare_rules
 from qkms_node.access import policy
+from qkms_node.api.approvals.access_changes import compare_policy
+from qkms_node.api.convert import access_fields, access_messages
+from qkms_node.ledger.access.records import PolicyRecord
+from qkms_node.service.restore.replay.narrowing import narrow_policy
 from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -226,7 +234,9 @@ def _some(*values, least=0):
     return st.lists(st.sampled_from(values), min_size=least, max_size=2, unique=True).map(tuple)
 
 
-_ACTIONS = _some("*", "crypto.*", "crypto.encrypt", "crypto.random", "backup.save", least=1)
+_ACTIONS = _some(
+    "*", "crypto.*", "crypto.encrypt", "crypto.encrypt_raw", "*.encrypt", "crypto.random", "backup.save", least=1
+)
 _KEYS = _some("*", "**", "a*", "A*", "ab", "a:*", "*b", least=1)
 _RULES = st.lists(
     st.builds(Rule, _ACTIONS, _KEYS, st.just(False))
@@ -274,3 +284,49 @@ def test_a_policy_that_allows_another_call_is_reported(kept, dropped, added):
     for old, new in ((kept + dropped, kept + added), (dropped, added)):
         assert list(compare_rules(old, new)) or _list_allowed(new) <= _list_allowed(old)
     assert not list(compare_rules(kept, kept[::-1]))
+
+
+def _store(rules):
+    return PolicyRecord("p", "", access_fields.rules(encode_rules(rules)) if rules else (), 0, 0, 0)
+
+
+def _load(record):
+    return decode_policy(access_messages.policy(record, warnings=()), None).rules
+
+
+_VALID = _RULES.map(lambda rules: [each for each in rules if not any(list_rule_problems(each))])
+
+
+@given(_VALID, _VALID)
+def test_the_command_a_restore_and_an_approver_agree_on_what_widens(old, new):
+    def gains(before, after):
+        return any(each.startswith("gains") for each in compare_rules(_load(before), _load(after)))
+
+    old, new = _store(old), _store(new)
+    narrowed = narrow_policy(old, new)
+    assert not gains(old, narrowed)
+    assert gains(narrowed, new) == gains(old, new)
+    shown = list(compare_policy(SimpleNamespace(policies={"p": old}, roles={}), "p", new.rules))
+    if any(compare_rules(_load(old), _load(new))):
+        assert any(line.startswith(("this ADDS: allow", "this REMOVES: deny")) for line in shown)
+
+
+def test_single_principals_are_added_and_removed_without_yes(qkms):
+    qkms(ROLE)
+    for _ in range(2):
+        assert not qkms("role update N --add-principal c").stderr
+    removed = qkms("role update N --remove-principal b --json")
+    assert json.loads(removed.stdout)["principals"] == ["a", "c"]
+    assert "no longer applies to b this rule" in removed.stderr
+    assert "does not have b" in qkms("role update N --remove-principal b", code=2).stderr
+    assert "still cover a" in qkms("role update N --remove-principal a --add-principal 'a*'", code=2).stderr
+    qkms("role update N --add-principal d --policy N; role update N --principal a", code=2)
+
+
+def test_an_added_key_gets_the_denies_of_the_others(qkms):
+    qkms("policy create N --allow 'keys.*' --deny keys.enable --key a; policy update N --add-key B")
+    rules = json.loads(qkms("policy update N --remove-key a --json").stdout)["rules"]
+    assert [each["keys"] for each in rules] == [["B"], ["a", "b"]]
+    qkms("policy update N --remove-key B; policy update N --add-key c --allow keys.get", code=2)
+    qkms("policy create N-2 --allow keys.get --key '*'")
+    assert "no single list of keys" in qkms("policy update N-2 --add-key c", code=2).stderr

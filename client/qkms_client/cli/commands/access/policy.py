@@ -10,6 +10,7 @@ from qkms.cli.parameters import Name
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.access_warnings import warn_about_context_keys, warn_about_policy
+from qkms_client.cli.commands.access.edits import edit_keys
 from qkms_client.cli.commands.access.issuer_warnings import warn_about_administration
 from qkms_client.cli.commands.access.policy_rules import rule_options, rules_of
 from qkms_client.cli.failure import REFUSED
@@ -60,6 +61,10 @@ def create_policy(
 @policy.command("update")
 @click.argument("policy_id")
 @rule_options
+@click.option("--add-key", "added", multiple=True, metavar="PATTERN", help="Add this key; may be repeated.")
+@click.option(
+    "--remove-key", "removed", multiple=True, metavar="PATTERN", help="Remove this key; may be repeated."
+)
 @yes_option
 @options.etag
 @options.request_id
@@ -68,20 +73,39 @@ def update_policy(
     settings: Settings,
     policy_id: str,
     description: str | None,
+    added: tuple[str, ...],
+    removed: tuple[str, ...],
     yes: bool,
     etag: str | None,
     request_id: UUID | None,
     **given: Any,
 ) -> None:
-    """Replace the rules of a policy.
+    """Replace the rules of a policy, or edit single keys.
 
-    A change that may widen access is shown first, and needs a confirmation or --yes.
+    A replacement that may widen access is shown first, and needs a confirmation or --yes. --add-key and
+    --remove-key keep all else, and need none. They edit the allows that name keys, or else a policy of denies.
+    A deny on the allowed keys covers an added key too.
     """
-    rules = rules_of(**given)
+    is_edit = bool(added or removed)
+    if is_edit and any(given.values()):
+        raise click.UsageError("give --add-key and --remove-key without the options that define rules")
+    rules = [] if is_edit else rules_of(**given)
     name = f"policies/{policy_id.removeprefix('policies/')}"
-    hint = "the update replaces all rules; repeat the rules and conditions to keep"
+    hint = "the update replaces all rules; repeat the rules and conditions to keep, or use --add-key"
     with settings.client() as client:
-        review(name, lambda: client.get_policy(name), lambda old: compare_rules(old.rules, rules), hint, yes=yes)
+        if is_edit:
+            old = client.get_policy(name)
+            rules = edit_keys(name, old.rules, added, removed)
+            if tuple(rules) == old.rules and description is None:
+                _show_policies(settings, [old], single=True)
+                return
+            etag = etag or old.etag
+            if removed and not any(rule.allow for rule in rules):
+                warn(f"with this change, {name} no longer denies anything on {', '.join(removed)}")
+        else:
+            review(
+                name, lambda: client.get_policy(name), lambda old: compare_rules(old.rules, rules), hint, yes=yes
+            )
         made = client.update_policy(policy_id, rules, description=description, etag=etag, request_id=request_id)
     _show_policies(settings, [made], single=True)
     report_replay(name, made.replayed)
@@ -153,16 +177,16 @@ def explain(
     """Explain whether a call is allowed, or list who may do what.
 
     Shows whether PRINCIPAL may perform ACTION on KEY, and which rule decides. The exit code is 3 if not.
-    PRINCIPAL may be a short name, such as pay-api. For the actions of encryptors, KEY is saePairs/MASTER/SLAVE;
+    PRINCIPAL may be a short name, such as payments. For the actions of encryptors, KEY is saePairs/MASTER/SLAVE;
     for a mount of Vault's API, MOUNT: with a colon; for a partner, partners/ID.
 
     With '*' for any of the three, it lists all permissions and denials that fit the others.
 
     \b
     Examples:
-      qkms policy explain pay-api crypto.decrypt pay
+      qkms policy explain payments crypto.decrypt pay
       qkms policy explain '*' crypto.decrypt pay
-      qkms policy explain pay-api '*' '*'
+      qkms policy explain payments '*' '*'
     """
     if "*" in (principal, action, key):
         if context_keys or grade:

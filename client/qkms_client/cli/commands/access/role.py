@@ -1,6 +1,6 @@
 """`qkms role`: manages the roles that assign policies to principals."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -11,6 +11,7 @@ from qkms.access_patterns import check_principal
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.access_warnings import doubt_principal, warn_about_principals
+from qkms_client.cli.commands.access.edits import edit_patterns
 from qkms_client.cli.confirmation import confirm
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import deleted, print_json, print_table
@@ -21,22 +22,14 @@ from qkms_client.widening.policies import compare_role
 if TYPE_CHECKING:
     from qkms_client.sync.client import Client
 
-principals_option = click.option(
-    "--principal",
-    "principals",
-    multiple=True,
-    required=True,
-    metavar="PATTERN",
-    help="Principals that have the role; may be repeated.",
-)
-policies_option = click.option(
-    "--policy",
-    "policies",
-    multiple=True,
-    required=True,
-    metavar="POLICY_ID",
-    help="Policy to assign; may be repeated.",
-)
+
+def _members[Command: Callable[..., Any]](*, required: bool) -> Callable[[Command], Command]:
+    option = partial(click.option, multiple=True, required=required)
+    principals = option(
+        "--principal", "principals", metavar="PATTERN", help="Principals that have the role; may be repeated."
+    )
+    policies = option("--policy", "policies", metavar="POLICY_ID", help="Policy to assign; may be repeated.")
+    return lambda command: principals(policies(command))
 
 
 @click.group(cls=VerbGroup)
@@ -47,8 +40,7 @@ def role() -> None:
 
 @role.command("create")
 @click.argument("role_id")
-@principals_option
-@policies_option
+@_members(required=True)
 @options.description
 @click.option("--yes", is_flag=True, help="Accept a deny for a principal that looks mistyped.")
 @options.request_id
@@ -65,23 +57,50 @@ def create_role(settings: Settings, role_id: str, yes: bool, request_id: UUID | 
 
 @role.command("update")
 @click.argument("role_id")
-@principals_option
-@policies_option
+@_members(required=False)
+@click.option("--add-principal", "added", multiple=True, metavar="PATTERN", help="Add this one; may be repeated.")
+@click.option(
+    "--remove-principal", "removed", multiple=True, metavar="PATTERN", help="Remove this one; may be repeated."
+)
 @options.description
 @yes_option
 @options.etag
 @options.request_id
 @options.common
-def update_role(settings: Settings, role_id: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
-    """Replace the principals and policies of a role.
+def update_role(
+    settings: Settings,
+    role_id: str,
+    added: tuple[str, ...],
+    removed: tuple[str, ...],
+    yes: bool,
+    request_id: UUID | None,
+    **given: Any,
+) -> None:
+    """Replace a role's principals and policies, or edit single principals.
 
-    A change that may widen access is shown first, and needs a confirmation or --yes.
+    A replacement that may widen access is shown first, and needs a confirmation or --yes. --add-principal and
+    --remove-principal keep all else, and need none.
     """
-    hint = "the update replaces all principals and policies; repeat those to keep"
+    is_edit = bool(added or removed)
+    if (bool(given["principals"]), bool(given["policies"])) != (not is_edit, not is_edit):
+        raise click.UsageError(
+            "give both --principal and --policy, or only --add-principal and --remove-principal"
+        )
+    hint = "the update replaces all principals and policies; --add-principal keeps the others"
     with settings.client() as client:
-        _review_role(client, role_id, given["principals"], given["policies"], hint, yes=yes)
+        if is_edit:
+            old = client.get_role(role_id)
+            principals = edit_patterns(old.name, old.principals, added, removed)
+            if principals == old.principals and given["description"] is None:
+                _show_roles(settings, [old], single=True)
+                return
+            given |= {"principals": principals, "policies": old.policies, "etag": given["etag"] or old.etag}
+            staying = [each for each in old.principals if each not in removed]
+            _review_role(client, role_id, staying, old.policies, "", yes=True)  # names the denies that end
+        else:
+            _review_role(client, role_id, given["principals"], given["policies"], hint, yes=yes)
         if not yes:
-            _confirm_principals(client, given["principals"], given["policies"])
+            _confirm_principals(client, added if is_edit else given["principals"], given["policies"])
         made = client.update_role(role_id, request_id=request_id, **given)
     _show_roles(settings, [made], single=True)
     report_replay(made.name, made.replayed)

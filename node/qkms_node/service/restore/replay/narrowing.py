@@ -3,13 +3,12 @@
 The result has all later denies, but allows only what both the backup and the later form allow.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from qkms.access_patterns import EXTERNAL
-from qkms_node.ledger.access.patterns import allows_key, matches
+from qkms.access_patterns import covers_action, covers_key, covers_principal
 from qkms_node.ledger.access.records import PolicyRecord, RoleRecord, RuleRecord
 
 Policies = Mapping[str, PolicyRecord]
@@ -49,8 +48,8 @@ def _allows(rule: RuleRecord) -> bool:
 
 def _intersect_rules(allowed: list[RuleRecord], new: RuleRecord) -> Iterator[RuleRecord]:
     for old in allowed:
-        actions = _intersect(old.actions, new.actions)
-        keys = _intersect(old.keys, new.keys, _covers_keys)
+        actions = _intersect(old.actions, new.actions, covers_action)
+        keys = _intersect(old.keys, new.keys, covers_key)
         grades = tuple(grade for grade in new.grades or old.grades if grade in (old.grades or new.grades))
         if actions and keys and (grades or not (old.grades or new.grades)):
             limited = [rule for rule in (new, old) if rule.per_minute] or [new]
@@ -68,22 +67,9 @@ def _intersect_rules(allowed: list[RuleRecord], new: RuleRecord) -> Iterator[Rul
             )
 
 
-def _covers(wider: str, pattern: str) -> bool:
-    # `*` allows nothing to the clients of another CA.
-    return matches(wider, pattern) and wider.startswith(EXTERNAL) == pattern.startswith(EXTERNAL)
-
-
-def _covers_keys(wider: str, pattern: str) -> bool:
-    return wider == "*" or (pattern != "*" and allows_key(wider, pattern))
-
-
 def _intersect(
-    old: tuple[str, ...], new: tuple[str, ...], covers: Callable[[str, str], bool] = _covers
+    old: tuple[str, ...], new: tuple[str, ...], covers: Callable[[Sequence[str], str], bool] = covers_principal
 ) -> tuple[str, ...]:
     """The patterns of each side that a pattern of the other covers. Patterns that only overlap are dropped."""
-
-    def is_covered(pattern: str, others: tuple[str, ...]) -> bool:
-        return any(covers(each, pattern) for each in others)
-
-    kept = tuple(pattern for pattern in new if is_covered(pattern, old))
-    return kept + tuple(pattern for pattern in old if is_covered(pattern, new) and not is_covered(pattern, kept))
+    kept = tuple(pattern for pattern in new if covers(old, pattern))
+    return kept + tuple(pattern for pattern in old if covers(new, pattern) and not covers(kept, pattern))

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from ledger_models.kmip_objects import build_record
 from ledgers.ledger_world import seeded
 from qkms_client import Grade, Key
-from qkms_client.widening.limits import KEY_RESTRICTIONS, compare_key
+from qkms_client.widening.limits import KEY_FLAGS, KEY_RESTRICTIONS, compare_key, compare_key_flags
 from qkms_node.ledger.commands import KeyChanges
-from qkms_node.ledger.keys.widening import OF_KEY, list_widened
+from qkms_node.ledger.keys.widening import OF_KEY, list_widened, widens
 from qkms_node.ledger.kmip.records import Restrictions, Usage, UsageLimits
 
 KEY = Key("keys/a", "AES_256_GCM", 1, 1, None, Grade.UNSPECIFIED, timedelta(), {}, "", 0)
@@ -65,3 +65,8 @@ def test_a_restriction_of_a_kmip_object_widens_in_one_direction(name, loose, str
 def test_each_setting_of_a_key_is_compared_or_allows_nothing():
     neutral = {"labels", "label_changes", "rotation_period_ms", "prefer_qkd", "lead_time_ms"}
     assert set(KeyChanges.__struct_fields__) - OF_KEY.keys() == neutral
+
+
+@pytest.mark.parametrize(("name", "old", "new"), list(product(KEY_FLAGS, (False, True), (False, True))))
+def test_a_setup_file_and_the_ledger_agree_on_the_flags(name, old, new):
+    assert widens(name, old, new) == any(compare_key_flags(with_fields(KEY, **{name: old}), {name: new}))
