@@ -7,6 +7,7 @@ and watch the cluster react.
 import signal
 import sys
 import threading
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -16,31 +17,38 @@ from rich.live import Live
 from qkms.cli.log_queue import queue_output, warn_of_dropped
 from qkms.cli.signals import set_on_signals
 from qkms.fs import lookup
+from qkms.key_ids import is_basic
+from qkms.pki.development import TRUST_DOMAIN, Identity
+from qkms.plurals import count_of
+from qkms.printable import escape_controls
 from qkms.sites import describe_grade
 from qkms_client import QkmsError
+from qkms_client.setup.reading import read_setup
+from qkms_dev.cluster.config import write_service_profile
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.layout import Layout, open_layout, with_free_ports
 from qkms_dev.cluster.logins import write_login_variables
 from qkms_dev.cluster.observe import Observer
-from qkms_dev.cluster.world import world_of
+from qkms_dev.cluster.world import World, world_of
 from qkms_dev.status_table import View, lines, render
 from qkms_qkd.topology import SettingsError, TopologyFile, read_topology
 from qkms_qkd.topology.evaluation import find_keyless_fibres
 from qkms_qkd.topology.layout import analyse_topology
 
 SAMPLE_EVERY_S = 1.0
+_SERVICES = Identity("service", "").uri
 
 
-def up(folder: Path, nodes: int | None, topology_file: Path | None = None) -> None:
+def up(folder: Path, nodes: int | None, topology_file: Path | None = None, setup: Sequence[Path] = ()) -> None:
     """Runs until SIGINT or SIGTERM, then stops every process. Exits with status 1 if the cluster fails."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     if not sys.stdout.isatty():  # a terminal shows a live table instead of a log
         queue_output(warn_of_dropped, with_stdout=True)
     console = Console()
     try:
-        _run(console, folder, nodes, _read(topology_file) if topology_file else None)
+        _run(console, folder, nodes, _read(topology_file) if topology_file else None, setup)
     except FAILURES as error:
         exit_with_error(console, error)
 
@@ -52,7 +60,10 @@ def _read(path: Path) -> TopologyFile:
         raise error if error.field == str(path) else SettingsError(str(path), str(error)) from None
 
 
-def _run(console: Console, folder: Path, nodes: int | None, topology: TopologyFile | None) -> None:
+def _run(
+    console: Console, folder: Path, nodes: int | None, topology: TopologyFile | None, setup: Sequence[Path]
+) -> None:
+    services = _list_services(setup) if setup else []  # an invalid file is refused before anything starts
     layout = open_layout(folder, nodes, topology=topology)
     resumed = lookup.exists(layout.log(layout.nodes[0]))
     if resumed:
@@ -66,6 +77,8 @@ def _run(console: Console, folder: Path, nodes: int | None, topology: TopologyFi
             cluster.start(lambda what: console.print(f"{what} …", highlight=False))
             print_access_commands(console, cluster)
             with world_of(cluster) as world:
+                if setup:
+                    _apply_setup(console, cluster, world, setup, services)
                 try:
                     login = f". {write_login_variables(cluster, world.operator)} && {_beside_python('qkms')} login"
                 except QkmsError as error:  # a resumed cluster may not have reached the version yet
@@ -83,6 +96,29 @@ def _run(console: Console, folder: Path, nodes: int | None, topology: TopologyFi
         codes = cluster.stop()
     ends = ", ".join(f"{name} ({code})" for name, code in codes.items())
     console.print(f"All processes are stopped: {ends}", highlight=False, soft_wrap=True)
+
+
+def _list_services(setup: Sequence[Path]) -> list[str]:
+    """Returns the services that the files' roles name, without patterns and logins. Raises SetupInvalid."""
+    records = read_setup(setup, TRUST_DOMAIN).records
+    principals = (each for name in records if name.startswith("roles/") for each in records[name]["principals"])
+    return sorted(filter(is_basic, {each.removeprefix(_SERVICES) for each in principals if _SERVICES in each}))
+
+
+def _apply_setup(
+    console: Console, cluster: Cluster, world: World, setup: Sequence[Path], services: list[str]
+) -> None:
+    layout = cluster.layout
+    world.observer.wait_root(1)
+    changes = world.operator.apply_setup(setup, may_widen=True).changes
+    said = [f"setup:     {count_of(len(changes), 'record')} changed"]
+    said += [f"warning:   {change.name} {each}" for change in changes for each in change.warnings]
+    for service in services:
+        write_service_profile(layout, cluster.network, cluster.authority, service)
+        said.append(f"profile:   {layout.service_profile(service)}")
+        if service in layout.services:
+            said.append(f"warning:   {service} may use every key here, whatever the file allows it")
+    console.print("\n".join(map(escape_controls, said)), highlight=False, markup=False, soft_wrap=True)
 
 
 def describe_topology(layout: Layout) -> str:

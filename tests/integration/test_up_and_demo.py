@@ -2,18 +2,21 @@
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from basics.processes import at_work_on
 from qkms_client import Client, load_profile
+from qkms_client.errors import PermissionDenied
 from qkms_dev.cluster.layout import Layout, open_layout
 from qkms_dev.cluster.observe import Observer
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
@@ -40,8 +43,8 @@ def wait_none_running(folder: Path) -> None:
 
 
 @contextmanager
-def up(folder: Path, output: Path) -> Iterator[subprocess.Popen[bytes]]:
-    command = [sys.executable, "-m", "qkms_chaos", "up", "--dir", str(folder)]
+def up(folder: Path, output: Path, *program: str) -> Iterator[subprocess.Popen[bytes]]:
+    command = [*(program or (sys.executable, "-m", "qkms_chaos", "up")), "--dir", str(folder)]
     with output.open("wb") as file, subprocess.Popen(command, stdout=file, stderr=file) as driver:
         try:
             yield driver
@@ -116,6 +119,29 @@ def test_up_reports_its_state_stops_on_sigterm_and_resumes(folder: Path, tmp_pat
         os.kill(driver.pid, signal.SIGINT)
         assert driver.wait(STOP_S) == 0
     assert members_running(folder) == []
+
+
+def test_the_example_service_runs_on_a_laptop_and_in_ci(tmp_path: Path) -> None:
+    shop = shutil.copytree(Path(__file__).parents[2] / "examples/shop", tmp_path / "service")
+    layout = open_layout(tmp_path / "cluster", 1)
+    programs = Path(sys.executable).parent
+    variables = os.environ | {"PATH": f"{programs}:{os.environ['PATH']}", "QKMS_PROFILE": str(layout.profile)}
+    run = partial(subprocess.run, cwd=tmp_path, env=variables, capture_output=True, text=True)
+    dev = (str(programs / "qkms"), "dev", "--setup", str(shop / "setup.toml"))
+    with up(layout.folder, tmp_path / "dev.txt", *dev) as driver:
+        wait_words(tmp_path / "dev.txt", driver, "3 records changed", "profiles/shop.toml", "login:")
+        run(["qkms", "cert", "issue", "service", "shop", "--ca", layout.pki], check=True)
+        for profile in (layout.service_profile("shop"), tmp_path / "shop/profile.toml"):
+            with Client.from_profile(profile) as kms:
+                assert kms.encrypt("shop.cards", b"4111", context={"customer": "ada"}, timeout=patient(15))
+                with pytest.raises(PermissionDenied):
+                    kms.disable_key("shop.cards")
+        done = run([shop / "ci.sh"])
+        assert done.returncode == 0, done.stdout + done.stderr
+        assert "3 passed" in done.stdout
+        assert done.stdout.endswith("Nothing differs.\n")
+        driver.send_signal(signal.SIGTERM)
+        assert driver.wait(STOP_S) == 0
 
 
 def test_a_second_up_in_the_same_folder_is_refused(folder: Path, tmp_path: Path) -> None:

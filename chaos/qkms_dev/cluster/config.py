@@ -59,7 +59,11 @@ def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Ta
         "access": {
             "admin": [OPERATOR_IDENTITY.uri],
             "rules": [
-                {"principals": [Identity("service", "*").uri], "actions": SERVICE_ACTIONS, "keys": ["*"]},
+                {
+                    "principals": [Identity("service", each).uri for each in layout.services],
+                    "actions": SERVICE_ACTIONS,
+                    "keys": ["*"],
+                },
                 {"principals": [Identity("operator", "*").uri], "actions": ["*"], "keys": ["*"]},
                 {
                     "principals": [each.uri for each in ENCRYPTORS],
@@ -197,8 +201,13 @@ def write_all(layout: Layout, network: Network, authority: DevelopmentPki, overr
     for encryptor in ENCRYPTORS:
         authority.issue(encryptor)
     for service in layout.services:
-        tls = authority.issue(Identity("service", service))
-        _write(layout.service_profile(service), profile_table(layout.serving_nodes, network, tls))
+        write_service_profile(layout, network, authority, service)
+
+
+def write_service_profile(layout: Layout, network: Network, authority: DevelopmentPki, service: str) -> None:
+    """Issues a service's certificate, and writes its profile."""
+    tls = authority.issue(Identity("service", service))
+    _write(layout.service_profile(service), profile_table(layout.serving_nodes, network, tls))
 
 
 def _issued(authority: DevelopmentPki, network: Network, identity: Identity) -> Material:

@@ -12,7 +12,7 @@ import structlog
 
 from qkms.faults import describe_fault
 from qkms_node.assembly.background import Background
-from qkms_node.assembly.foundation import Foundation
+from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.assembly.health import Health
 from qkms_node.assembly.listeners import Listeners
 from qkms_node.config.node import Config
@@ -37,6 +37,7 @@ class Node:
     """A complete node, built around a replica and links that the caller creates.
 
     A rehearsal is a copy of a member. It must neither send its clients to that member nor replace its private key.
+    `ledger_ms` is the clock by which the replica dates its entries, and by which scheduled changes fall due.
     """
 
     def __init__(
@@ -47,12 +48,13 @@ class Node:
         *,
         is_rehearsal: bool = False,
         probe_listen: str | None = None,
+        ledger_ms: Callable[[], int] = now_ms,
     ) -> None:
         self._is_rehearsal = is_rehearsal
         self._config = config
         self.base = Foundation(config, make_replica, links)
         self.base.members.is_rehearsal = is_rehearsal
-        self._background = Background(self.base)
+        self._background = Background(self.base, ledger_ms)
         self._health = Health(self.base, self._background)
         self._listeners = Listeners(self.base, self._background, self._health.service, probe_listen)
         self.listeners = self._listeners.own

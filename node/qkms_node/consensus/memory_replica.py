@@ -28,8 +28,13 @@ class LocalReplica:
         self._machine = machine
         self._index = 0
         self._cut_s: float | None = None
+        self.ahead_ms = 0
         self.disk_problem = ""
         self.clock_problem = ""
+
+    def now_ms(self) -> int:
+        """Returns the time that entries get, which is `ahead_ms` after the real one."""
+        return time.time_ns() // 1_000_000 + self.ahead_ms
 
     def cut(self) -> None:
         """Takes the quorum away; staleness grows from now on."""
@@ -54,7 +59,7 @@ class LocalReplica:
         """Applies `command`. Raises NoQuorum while cut off."""
         self._require_quorum()
         self._index += 1
-        return self._machine.apply(self._index, time.time_ns() // 1_000_000, command)
+        return self._machine.apply(self._index, self.now_ms(), command)
 
     async def read_barrier(self, timeout_s: float) -> int:
         """Returns the applied index. Raises NoQuorum while cut off."""

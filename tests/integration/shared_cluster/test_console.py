@@ -84,7 +84,7 @@ def test_text_of_others_is_never_markup(page, healthy):
 def test_access_shows_the_rules_of_node_toml(page, healthy):
     at(page, "/access")
     expect(page.get_by_text("Rules in node.toml of node-1, node-2, node-3")).to_be_visible()
-    services = page.get_by_role("row").filter(has_text="spiffe://qkms.dev/service/*")
+    services = page.get_by_role("row").filter(has_text="spiffe://qkms.dev/service/payments")
     expect(
         services.filter(has_text=re.compile(r"configuration/rules/\d.*allow .*crypto\.\*")).first
     ).to_be_visible()

@@ -323,12 +323,14 @@ def test_the_first_key_in_python_and_in_the_shell(checkout: Path) -> None:
     assert len([line for line in python.splitlines() if line.strip()]) <= 10
     pasted = subprocess.run(
         [".venv/bin/python", "-i", "-W", "error"],
-        input=python + "\n",
+        input=(python + "\n") * 2,
         capture_output=True,
         text=True,
         timeout=patient(60),
     )
-    [printed] = pasted.stdout.splitlines() or [pasted.stderr]  # the interpreter echoes every unassigned result
+    assert "Error" not in pasted.stderr
+    printed, again = pasted.stdout.splitlines()  # the interpreter echoes every unassigned result
+    assert again == printed.replace("version 1", "version 2")
     assert "attack at dawn" in printed
     assert f"It prints `{printed}`" in readme
     shell = next(block for block in in_document(ROOT / "README.md") if "export" in block.text)
@@ -344,6 +346,10 @@ def test_commands_of_the_pages(typist: Typist) -> None:
     elsewhere = ("north()", "export ")
     blocks = [b for page in DOCUMENTS for b in in_document(page) if not b.text.startswith(elsewhere)]
     assert len(blocks) > 20
+    for page in (each for each in DOCUMENTS if each.name != "setup.md"):  # that page applies its file itself
+        for setup in re.findall(r"```toml\n(prefix = .*?)```", page.read_text(), re.DOTALL):
+            Path("guide.toml").write_text(setup)
+            assert not typist.problem("qkms apply guide.toml --yes")
     type_all(typist, blocks)
 
 

@@ -12,7 +12,7 @@ import jwt
 import pytest
 
 from other_servers.api_server import ApiServer
-from qkms_client import Client, Login, Profile
+from qkms_client import Client, Login, Profile, Rule
 from qkms_client.errors import IssuerNotFound, LoginRefused
 from qkms_dev.cluster.logins import list_login_addresses, write_login_variables
 from qkms_dev.cluster.waits import patient
@@ -55,6 +55,8 @@ def run(*words, variables=None, data=""):
 
 @contextmanager
 def registered(world, api, *keys):
+    world.operator.create_policy("k8s", [Rule(("crypto.*", "keys.get"), ("*",))])
+    world.operator.create_role("k8s", principals=[PRINCIPAL], policies=["k8s"])
     try:
         run(
             *("--profile", world.cluster.layout.profile, "issuer", "create", "k8s", "--url", api.url),
@@ -62,6 +64,8 @@ def registered(world, api, *keys):
         )
         yield
     finally:
+        world.operator.delete_role("k8s")
+        world.operator.delete_policy("k8s")
         with suppress(IssuerNotFound):
             world.operator.delete_issuer("k8s")
 

@@ -82,5 +82,6 @@ async def test_a_bulk_job_goes_on_after_an_error(page: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("name", re.findall(r"^def (test_\w+)", PAGES[1].read_text(), re.MULTILINE))
-def test_the_example_of_a_test_passes(page: dict[str, Any], name: str) -> None:
+def test_the_example_of_a_test_passes(page: dict[str, Any], name: str, monkeypatch) -> None:
+    monkeypatch.chdir(Path(__file__).parents[3])
     page[name]()

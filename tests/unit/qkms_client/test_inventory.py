@@ -197,6 +197,7 @@ def test_who_may_has_the_configuration_roles_grants_and_denials(kms, qkms, name,
     grant = kms.create_grant(REPORT, actions=["crypto.decrypt"], keys=[name], ttl=DAY)
     found = kms.list_permissions(action="crypto.decrypt", key=name)
     assert {(each.principal, each.allow, each.rule) for each in found.permissions} == {
+        ("spiffe://qkms.dev/operator/memory-server", True, "configuration/rules/1"),
         (OPERATOR, True, "configuration/rules/0"),
         (REPORT, True, grant.name),
         (f"{service}*", True, f"roles/{name}/policies/{name}/rules/0"),

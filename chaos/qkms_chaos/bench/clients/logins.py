@@ -29,7 +29,7 @@ from qkms_client import Client, load_profile
 from qkms_dev.cluster.config import placement
 from qkms_dev.cluster.driver import Cluster, JoinRefused
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
-from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.layout import SERVICES, open_layout
 from qkms_dev.cluster.logins import list_login_addresses
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
@@ -112,7 +112,7 @@ def bench_logins_command(pods: int, vault: bool, seconds: float, as_json: bool) 
 def bench_logins(folder: Path, pods: int, vault: bool, limit_s: float, on_progress: OnProgress) -> LoginsResult:
     """Runs the benchmark on a new cluster in `folder`."""
     machine = describe()
-    layout = open_layout(folder, spares=1)
+    layout = open_layout(folder, services=(*SERVICES, "billing"), spares=1)  # the name of all pods
     metrics = f"{HOST}:{free_ports(1)[0]}"
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster(layout, None, {layout.nodes[0]: {"metrics": {"listen": metrics}}}))

@@ -245,7 +245,7 @@ def test_a_compromised_version_never_encrypts(kms):
 @pytest.mark.parametrize("withdrawn", ["crypto.decrypt", "keys.get"])
 def test_leases_follow_a_policy_without_derive(withdrawn):
     allowed = Rule(("crypto.encrypt", "crypto.decrypt", "keys.*"), keys=("*",))
-    with MemoryServer([allowed]) as server, server.client("etcd") as kms, server.client(OPERATOR) as operator:
+    with MemoryServer([allowed]) as server, server.client("etcd") as kms, server.admin() as operator:
         kms.name = kms.create_key("etcd").key_id
         keys = start(kms)
         stored = sealed(keys)

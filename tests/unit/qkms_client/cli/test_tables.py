@@ -16,7 +16,7 @@ from qkms.cli import tables
 from qkms_client.cli import output
 from qkms_client.cli.main import main
 from qkms_client.cli.output import print_fields, table
-from qkms_client.testing.server import OPERATOR, MemoryServer
+from qkms_client.testing.server import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.kme.__main__ import main as qkms_kme
 from sdk_rigs.profile_files import write_profile
@@ -100,7 +100,7 @@ def test_the_tables_of_the_planner_fit():
 @pytest.mark.slow
 def test_the_tables_of_commands_fit_with_long_names(tmp_path):
     with MemoryServer(timeout_s=patient(15)) as server:
-        profile = write_profile(server.profile(OPERATOR), tmp_path / "profile.toml")
+        profile = write_profile(server.profile("operator"), tmp_path / "profile.toml")
 
         def qkms(line):
             done = CliRunner().invoke(main, [*line.split(), "--profile", str(profile)])

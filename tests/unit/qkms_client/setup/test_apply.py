@@ -219,3 +219,11 @@ async def test_the_asyncio_client_widens_only_with_consent(server, write):
         with pytest.raises(SetupInvalid, match="may_widen=True"):
             await admin.apply_setup(Path(write(BASIC)))
         assert len((await admin.apply_setup(write(BASIC), may_widen=True)).changes) == 3
+
+
+def test_the_guide_shows_the_example_and_its_output(apply):
+    root = Path(__file__).parents[4]
+    example = root / "examples/shop/setup.toml"
+    page = (root / "docs/develop/setup.md").read_text()
+    assert example.read_text() in page
+    assert apply(str(example), "--yes").stdout in page

@@ -1,6 +1,8 @@
 """The in-memory server behaves like a cluster in everything that a service's test can observe."""
 
 import socket
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -160,3 +162,26 @@ def test_a_callers_consistency_never_exceeds_the_keys_own_staleness_bound(
         assert payments.get_key(key, consistency=STALE_OK).primary_version == 1
     finally:
         server.heal()
+
+
+def test_rotation_periods_lead_times_and_grace_periods_end_when_time_advances() -> None:
+    with MemoryServer(timeout_s=patient(15)) as server, server.admin() as admin:
+        month = timedelta(days=30)
+        admin.create_key("data", rotation_period=month, allow_leases=True)
+        admin.create_key("tokens", algorithm="ED25519", rotation_period=month, lead_time=timedelta(hours=1))
+        admin.disable_key(admin.create_key("stopped", rotation_period=month))
+        server.advance(timedelta(days=61))
+        assert [key.primary_version for key in admin.list_keys()] == [3, 1, 3]
+        admin.destroy_version("data", 1, grace=timedelta(days=7))
+        server.advance(timedelta(days=6, hours=23))
+        assert admin.list_versions("data")[0].state.name == "DESTROY_SCHEDULED"
+        server.advance(timedelta(hours=2))
+        assert admin.list_versions("data")[0].state.name == "DESTROYED"
+        assert admin.leased_key("data").encrypt(b"4111").version == 3
+
+
+@pytest.mark.slow
+def test_a_plain_script_prints_nothing() -> None:
+    script = "import qkms_client.testing as t\nwith t.MemoryServer() as s, s.admin() as a: a.create_key('a')"
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert done.stdout + done.stderr == ""

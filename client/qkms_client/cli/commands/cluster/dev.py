@@ -26,14 +26,21 @@ from qkms.cli.parameters import DiskPath
     type=DiskPath(dir_okay=False),
     help="Topology file with the sites, nodes, KMEs and links of a new cluster; its addresses are not used.",
 )
-def dev(folder: Path, nodes: int | None, topology: Path | None) -> None:
+@click.option(
+    "--setup",
+    type=DiskPath(dir_okay=False),
+    multiple=True,
+    help="Setup file to apply; each service that its roles name gets a profile. May be repeated.",
+)
+def dev(folder: Path, nodes: int | None, topology: Path | None, setup: tuple[Path, ...]) -> None:
     """Run a local cluster with simulated QKD devices, until Ctrl-C.
 
     Prints a command for the operator and one for each service. Needs the extra `dev` of the package qkms.
+    The services payments and ledger may use every key. Any other needs a role.
 
     \b
     Examples:
-      qkms dev --nodes 1
+      qkms dev --nodes 1 --setup setup.toml
       qkms dev --topology one-link.toml
     """
     refuse_windows("qkms dev")
@@ -42,4 +49,4 @@ def dev(folder: Path, nodes: int | None, topology: Path | None) -> None:
     except ModuleNotFoundError as error:
         raise click.ClickException(missing_extra("qkms dev", "dev", error)) from None
     with redirect_stdout(bypass_escaping(sys.stdout)):
-        up(folder, nodes, topology)
+        up(folder, nodes, topology, setup)
