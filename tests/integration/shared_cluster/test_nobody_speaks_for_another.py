@@ -97,7 +97,7 @@ def acceptable_request(method: Any) -> Message:
         "tenant_id": "one",
         "issuer_id": "one",
         "settings": ISSUER_SETTINGS,
-        "rules": [{"effect": 1, "actions": ["keys.get"]}],
+        "rules": [{"effect": 1, "actions": ["keys.get"], "keys": ["*"]}],
         "principals": ["somebody"],
         "grant_id": str(uuid.uuid4()),
         "grantee": "spiffe://qkms.dev/service/ledger",
