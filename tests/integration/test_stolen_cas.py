@@ -130,7 +130,7 @@ def test_the_runbook_ends_every_ca_of_a_node_whatever_the_files_say(tmp_path):
         assert [each.name for each in cluster.operator.list_tokens()] == tokens[1:]
 
         clean_up, of_root = read_blocks("operate/drills.md", "After a drill with production's CA")
-        shell.run(clean_up + of_root.replace("drill/", "abandoned/"))
+        shell.run(clean_up + of_root.replace("find drill", "find abandoned"))
         require_refused(forge(cluster, "drilled", home="abandoned/node-1"))
         require_refused(load_profile(tmp_path / "abandoned/operator/profile.toml"))
         shell.run("qkms --profile shop/profile.toml cert renew")

@@ -157,7 +157,10 @@ def describe_left_out(tail: AuditTail, covered: Sequence[int]) -> Iterator[str]:
     for history, lines in sorted(tail.left_out.items()):
         floor = find_covered(covered, history, max(map(_read_revision, lines), default=0))
         if names := _name_withdrawals(_sort(line for line in lines if _read_revision(line) > floor)):
-            yield f"audit records of history {history} are not replayed; repeat these, unless you have: {names}"
+            yield (
+                f"audit records of history {history} are not replayed; repeat those that are not in force, "
+                f"unless an earlier restore has undone or skipped them on purpose: {names}"
+            )
 
 
 def _name_withdrawals(lines: list[bytes]) -> str:

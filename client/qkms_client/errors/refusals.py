@@ -238,7 +238,7 @@ class KeyDisabled(QkmsError):
 
     default_reason = "KEY_DISABLED"
     category = Category.CONFLICT
-    advice = "enable the key to use it"
+    advice = "enable the key to use it; if it awaits its erasure, restore it first"
 
 
 class KeyDeleted(QkmsError):

@@ -72,7 +72,7 @@ def search_backups(
     if missing:
         name = min(missing, key=lambda each: "/versions/" in each)
         unknown = BackupNotAccepted(f"no history in the folder has material of {name}")
-        unknown.advice = "check the name. If the key was erased, name each version, as in KEY/versions/1"
+        unknown.advice = "check the name. If the whole key was erased, add --at with a time before that"
         raise next(iter(closed.values()), unknown)
     withdrawn = _find_withdrawn(found)
     for source in () if dry_run else found:
