@@ -54,7 +54,7 @@ class AsyncSetupCalls(AsyncKeyCalls, AsyncAccessCalls, AsyncTenantCalls, AsyncLo
             if name not in present and (kind == "keys" or kind in unlisted):  # a listing may hide keys
                 with suppress(*_MISSING):
                     present[name] = await getattr(self, f"get_{fields.SINGULAR[kind]}")(name, timeout=timeout)
-        return planning.plan_setup(setup, present, datetime.now(UTC), notes)
+        return planning.plan_setup(setup, present, datetime.now(UTC), notes, self.principal)
 
     async def apply_setup(
         self,

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
+from qkms.access_patterns import covers_action, covers_principal
 from qkms.issuers.problems import list_overlaps, list_problems
 from qkms.issuers.terms import Terms
 from qkms.key_ids import tenant_of
@@ -27,9 +28,13 @@ from qkms_client.widening.policies import compare_role, compare_rules, describe_
 _FIXED = ("algorithm", "exportable")
 
 
-def plan_setup(setup: Setup, present: Mapping[str, Any], now: datetime, notes: Sequence[str] = ()) -> SetupPlan:
+def plan_setup(
+    setup: Setup, present: Mapping[str, Any], now: datetime, notes: Sequence[str] = (), caller: str = ""
+) -> SetupPlan:
     """Returns the plan that turns `present`, the SDK's records by name, into the setup. Raises SetupInvalid."""
-    return _Planner(setup, present, now).plan(notes)
+    planner = _Planner(setup, present, now)
+    planner.check_caller(caller)
+    return planner.plan(notes)
 
 
 class _Planner:
@@ -41,7 +46,17 @@ class _Planner:
         kept = {n: each for n, each in self._old.items() if not (kind_of(n) in OWNED and setup.owns(n))}
         self._new = kept | {name: self._complete(name) for name in setup.records}
         self._check_roles()
+        self._is_sweeping = "*" in setup.prefixes or all(kind_of(name) not in OWNED for name in setup.records)
         self._lost_denies = _list_bound_denies(self._old) - _list_bound_denies(self._new)
+
+    def check_caller(self, caller: str) -> None:
+        """Refuses a run that would stop itself, and so leave roles in force that the file has dropped."""
+        before, after = (_list_managing_roles(each, caller) for each in (self._old, self._new))
+        if before and not after:
+            raise SetupInvalid(
+                f"{before[0]} would lose your own permission roles.delete, so this run could not finish; "
+                "let another administrator apply it"
+            )
 
     def plan(self, notes: Sequence[str]) -> SetupPlan:
         names = [name for name in self._old | self._new if self._old.get(name) != self._new.get(name)]
@@ -115,10 +130,14 @@ class _Planner:
         widenings = dict.fromkeys(self._list_widenings(name, old, new))
         warnings = self._list_warnings(name, old or {}, new) if new else ()
         action = build_step(name, old, new).action
-        return SetupChange(name, action, tuple(lines or ["~ the order of its rules"]), (*widenings,), (*warnings,))
+        if action == "update" and not lines:
+            lines.append("~ the order of its rules")
+        return SetupChange(name, action, (*lines,), (*widenings,), (*warnings,))
 
     def _list_widenings(self, name: str, old: Settings | None, new: Settings | None) -> Iterator[str]:
         record: Any = self._present.get(name)
+        if new is None and self._is_sweeping:
+            yield "is deleted only because the prefix owns it; check the prefix, and that the file is complete"
         match kind_of(name):
             case "roles":
                 yield from self._compare_role(old or {}, new or {})
@@ -133,6 +152,8 @@ class _Planner:
             case "keys" if old and new:
                 yield from _compare_key(record, new)
                 period = new["rotation_period"]
+                if old["rotation_period"] and not period:
+                    yield "no longer rotates"
                 if is_due_at_once(record, period, self._now) and surprises_verifiers(record, new["lead_time"]):
                     yield "signs with a version that verifiers lack; to publish it first, add a lead_time"
 
@@ -165,6 +186,8 @@ class _Planner:
                 yield "begins its next rotation at once, because its primary version is older than the new period"
             if new["prefer_qkd"] and not key.prefer_qkd and not key.primary_grade.satisfies(Grade.QKD):
                 yield "may rotate as soon as the root has QKD, because its primary version lacks it"
+        if old and not self._setup.owns(name):
+            yield "is outside the file's prefix, so another file may declare it too"
 
     def _list_notes(self) -> Iterator[str]:
         for name, record in self._present.items():
@@ -173,6 +196,16 @@ class _Planner:
                 yield f"{name} is not in the file, and {effect}"
             elif isinstance(record, Key) and record.state is KeyState.DISABLED and name in self._setup.records:
                 yield f"{name} is disabled, and stays so"
+
+
+def _list_managing_roles(records: Records, caller: str) -> list[str]:
+    return [
+        name
+        for name, role in records.items()
+        if kind_of(name) == "roles" and caller and covers_principal(role["principals"], caller)
+        for policy in role["policies"]
+        if any(rule.allow and covers_action(rule.actions, "roles.delete") for rule in records[policy]["rules"])
+    ]
 
 
 def _list_bound_denies(records: Records) -> set[tuple[str, Rule]]:

@@ -53,7 +53,7 @@ class SetupCalls(KeyCalls, AccessCalls, TenantCalls, LoginCalls, IssuerCalls):
             if name not in present and (kind == "keys" or kind in unlisted):  # a listing may hide keys
                 with suppress(*_MISSING):
                     present[name] = getattr(self, f"get_{fields.SINGULAR[kind]}")(name, timeout=timeout)
-        return planning.plan_setup(setup, present, datetime.now(UTC), notes)
+        return planning.plan_setup(setup, present, datetime.now(UTC), notes, self.principal)
 
     def apply_setup(
         self,

@@ -121,7 +121,7 @@ def test_a_role_that_leaves_the_file_loses_its_access_and_a_key_stays(apply, wri
     other = admin.create_policy(f"{name}-eu", [Rule(("crypto.random",))])
     with server.client(name) as service:
         encrypted = service.encrypt(f"{name}.cards", b"4111")
-        assert f"note: keys/{name}.cards is not in the file" in apply(write(PREFIX)).stdout
+        assert f"note: keys/{name}.cards is not in the file" in apply(write(PREFIX), "--yes").stdout
         with pytest.raises(PermissionDenied):
             service.decrypt(f"{name}.cards", encrypted)
     assert admin.decrypt(f"{name}.cards", encrypted).plaintext == b"4111"
@@ -227,3 +227,22 @@ def test_the_guide_shows_the_example_and_its_output(apply):
     page = (root / "docs/develop/setup.md").read_text()
     assert example.read_text() in page
     assert apply(str(example), "--yes").stdout in page
+
+
+def test_a_file_without_policies_and_roles_deletes_none_without_consent(server, write):
+    with server.client("operator") as admin:
+        admin.apply_setup(write(BASIC), may_widen=True)
+        with pytest.raises(SetupInvalid, match="is deleted only because the prefix owns it"):
+            admin.apply_setup(write(PREFIX + KEY))
+        with pytest.raises(SetupInvalid, match="no longer rotates"):
+            admin.apply_setup(write(BASIC.replace('rotation_period = "90d"', "")))
+        (created,) = admin.plan_setup(write(BASIC + '[keys."NN.plain"]')).changes
+        assert created.lines == ()
+
+
+def test_a_run_that_would_delete_the_callers_own_role_is_refused(server, write, name):
+    managing = POLICY.replace('"crypto.*"', '"roles.*", "policies.*"').replace('keys = ["NN.*"]', "")
+    with server.client("operator") as admin, server.client(name) as job:
+        admin.apply_setup(write(PREFIX + managing + ROLE), may_widen=True)
+        with pytest.raises(SetupInvalid, match="your own permission"):
+            job.apply_setup(write(PREFIX + managing), may_widen=True)

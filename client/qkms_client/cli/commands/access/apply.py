@@ -28,7 +28,9 @@ _RETRY = "run the same command again; it writes only what is still missing"
 @click.command()
 @click.argument("files", nargs=-1, type=DiskPath(dir_okay=False), metavar="FILE...")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and exit with code 10 if anything differs.")
-@click.option("--yes", is_flag=True, help="Do not ask. A script needs this only if a change widens access.")
+@click.option(
+    "--yes", is_flag=True, help="Do not ask. A script needs this only for changes that are marked with !."
+)
 @click.option("--export", "prefix", metavar="PREFIX", help="Print the records under this prefix as a setup file.")
 @options.common
 def apply(settings: Settings, files: tuple[Path, ...], dry_run: bool, yes: bool, prefix: str | None) -> None:
@@ -65,7 +67,7 @@ def apply(settings: Settings, files: tuple[Path, ...], dry_run: bool, yes: bool,
             _print_plan(plan, err=settings.json)
         if must_ask:
             confirm(
-                "The lines with ! widen access" if plan.widens else "Nothing widens access",
+                "The lines with ! widen access, or may do harm" if plan.widens else "Nothing widens access",
                 "to accept that, give --yes",
             )
         if is_applied:
@@ -88,7 +90,7 @@ def _print_plan(plan: SetupPlan, *, err: bool) -> None:
     counts = Counter(change.action for change in plan.changes)
     summary = ", ".join(f"{counts[action]} to {action}" for action in _SIGNS)
     if plan.widens:
-        summary += f"; {sum(bool(change.widenings) for change in plan.changes)} marked ! for widening access"
+        summary += f"; {sum(bool(change.widenings) for change in plan.changes)} marked ! as risky"
     notes = (f"note: {note}" for note in plan.notes)
     print_lines(*notes, f"{summary}." if plan.changes else "Nothing differs.", err=err)
 
