@@ -53,6 +53,7 @@ ACCEPTED = (
     Accepted("backup_info", lambda e: e.node.ok and "backup_info" in (e.vault.data or {}), "no `backup_info`"),
     Accepted("after", lambda e: e.node.ok and bool({"after", "limit"} & e.body.keys())),
     Accepted("format", lambda e: "format" in e.body),
+    Accepted("derived", lambda e: e.node_says("derives a key pair"), "and its `public-key` cannot be exported"),
 )
 INCIDENTAL = (
     "batch_input of MOUNT/encrypt/{name}",

@@ -200,7 +200,7 @@ def opening(
 
 def joining(
     pending: PendingSession,
-    initiator: str | None = PAYMENTS,
+    initiator: str = PAYMENTS,
     require_authentication: bool = False,
     by: Profile | None = None,
     **changes: Any,

@@ -181,14 +181,14 @@ def test_a_retried_join_reports_no_other_initiator_than_the_one_that_has_signed(
     offered = PendingSession()
     answered = PendingSession(offered.session_id)
     play(relay, opening(offered, timeout=1.0))
-    play(relay, joining(answered, initiator=None, timeout=1.0))
+    play(relay, joining(answered, initiator="*", timeout=1.0))
     play(relay, opening(offered))
     assert relay.session is not None
     relay.session.initiator = "spiffe://qkms.dev/service/treasury"
-    (deceived,) = play(relay, joining(answered, initiator=None))
+    (deceived,) = play(relay, joining(answered, initiator="*"))
     assert type(deceived.error) is e.SessionRejected
     relay.session.initiator = PAYMENTS
-    (again,) = play(relay, joining(answered, initiator=None))
+    (again,) = play(relay, joining(answered, initiator="*"))
     assert again.result is not None
     assert (again.result.initiator, again.result.authenticated) == (PAYMENTS, True)
 

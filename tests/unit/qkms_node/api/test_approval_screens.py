@@ -39,7 +39,13 @@ async def test_a_change_of_access_shows_what_it_adds_and_removes(node, monkeypat
     await node.kms.create_role("r", principals=[SHOP], policies=["p"])
     rules = [
         {"effect": "ALLOW", "actions": ["keys.get", "keys.export"], "keys": ["a"]},
-        {"effect": "ALLOW", "actions": ["crypto.decrypt"], "context_keys": ["x\ny"], "grades": ["PQC"]},
+        {
+            "effect": "ALLOW",
+            "actions": ["crypto.decrypt"],
+            "keys": ["*"],
+            "context_keys": ["x\ny"],
+            "grades": ["PQC"],
+        },
     ]
     assert show(node, policy_pb2.UpdatePolicyRequest(name="policies/p", rules=rules)).splitlines() == [
         'this REMOVES: deny "keys.enable" on "a"',
