@@ -104,7 +104,7 @@ async def test_no_grant_destroys_or_exports_in_any_protocol(tmp_path, monkeypatc
         }
     expected = """
     ActivateVersion BeginRotation Decapsulate Decrypt DeriveKey EnableKey EnableVersion Encapsulate Encrypt
-    GenerateDataKey Mac RestoreVersion Rewrap RotateKey Sign StageVersion Verify VerifyMac transit/csr
+    GenerateDataKey Mac RestoreKey RestoreVersion Rewrap RotateKey Sign StageVersion Verify VerifyMac transit/csr
     transit/recover
     """
     assert covered == set(expected.split())
