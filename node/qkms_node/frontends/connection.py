@@ -5,6 +5,7 @@ Every request passes through `_read` and `write`, so they do nothing that can wa
 
 import asyncio
 import socket
+import sys
 import time
 from contextlib import suppress
 from math import inf
@@ -124,8 +125,9 @@ class Connection(asyncio.Transport):
         self._send(session.drain())
         if session.established and not self._closed:
             # No session ticket carries our ACK. Without TCP_NODELAY, a client would hold its request for 40 ms.
-            with suppress(OSError, AttributeError):  # only Linux has the option
-                self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+            if sys.platform == "linux":
+                with suppress(OSError):
+                    self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
             self._owner.established(self)
             self._deliver(plaintext, session.peer_closed)
 
