@@ -51,7 +51,7 @@ class AsyncCryptoCalls(AsyncRunner):
             b'4111'
         """
         return await self._run(
-            flows.encrypt(self._shared, key, plaintext, context, aad, consistency, timeout, correlation_id)
+            flows.encrypt(self._shared, key, plaintext, context, aad, consistency, correlation_id, timeout)
         )
 
     async def decrypt(
@@ -91,7 +91,7 @@ class AsyncCryptoCalls(AsyncRunner):
         """
         return await self._run(
             flows.decrypt(
-                self._shared, key, ciphertext, version, context, aad, consistency, timeout, correlation_id
+                self._shared, key, ciphertext, version, context, aad, consistency, correlation_id, timeout
             )
         )
 

@@ -52,7 +52,7 @@ class CryptoCalls(Runner):
             b'4111'
         """
         return self._run(
-            flows.encrypt(self._shared, key, plaintext, context, aad, consistency, timeout, correlation_id)
+            flows.encrypt(self._shared, key, plaintext, context, aad, consistency, correlation_id, timeout)
         )
 
     def decrypt(
@@ -92,7 +92,7 @@ class CryptoCalls(Runner):
         """
         return self._run(
             flows.decrypt(
-                self._shared, key, ciphertext, version, context, aad, consistency, timeout, correlation_id
+                self._shared, key, ciphertext, version, context, aad, consistency, correlation_id, timeout
             )
         )
 

@@ -62,9 +62,15 @@ def _read_contexts(shared: dict[str, str], listed: pb.ListedCall) -> Iterable[di
         return repeat(fields.CheckedContext(shared))
     if len(lists) > MAX_CONTEXT_PAIRS:
         raise InvalidField("lists.context", f"has {len(lists)} names; the maximum is {MAX_CONTEXT_PAIRS}")
-    contexts = [shared.copy() for _ in range(listed.count)]
-    for name in lists:
-        values = _read_list("context", lists[name].values, name in shared, listed.count)
+    columns = {name: _read_list("context", lists[name].values, name in shared, listed.count) for name in lists}
+    longest = {name: max(map(str.encode, values), key=len).decode() for name, values in columns.items()}
+    try:
+        fields.context(shared | longest)
+        build: type[dict[str, str]] = fields.CheckedContext
+    except InvalidField:
+        build = dict  # each item is then checked, and only those beyond a limit fail
+    contexts = [build(shared) for _ in range(listed.count)]
+    for name, values in columns.items():
         for context, value in zip(contexts, values, strict=True):
             context[name] = value
     return contexts
