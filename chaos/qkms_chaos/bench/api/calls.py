@@ -62,7 +62,7 @@ class Calls:
         lease = Lease(f"keys/{self._keys[0]}", (), 1, Grade.QKD_PQC, Cipher(bytes(32)), 1, keep, keep)
 
         async def one(client: AsyncClient, _: int) -> int:
-            [answer] = await client.batch([Item(lambda rules, timeout: renew(rules, lease, (1, 1), timeout))])
+            [answer] = await client.batch([Item(renew, (lease, (1, 1)))])
             if isinstance(answer, QkmsError):
                 raise answer
             return 1
