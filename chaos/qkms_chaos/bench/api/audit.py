@@ -9,11 +9,12 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from qkms.batchable import MAX_BATCH_ITEMS
 from qkms_chaos.bench.api.servers import Target
 from qkms_chaos.bench.api.steps import OURS, Loads, repeat_step
-from qkms_chaos.bench.api.work import DATA, WORK
+from qkms_chaos.bench.api.work import DATA
 from qkms_chaos.bench.measure.load import CallsRefused
-from qkms_client import AuditChain, Client
+from qkms_client import AuditChain, Client, QkmsError, batch
 from qkms_node.audit.segments import open_segment, segments
 
 AUDIT = "audit"
@@ -26,7 +27,7 @@ _WANTED = "the-wanted-request"
 def audit_loads(operator: Client, service: Client, node: Target, folder: Path, seconds: float) -> Iterator[Loads]:
     """Fills the log in `folder` with real calls, and yields the loads of the small log, then of the large."""
     listed = RECORDS // 10
-    _fill(operator, node, RECORDS // 2)
+    _fill(operator, service, RECORDS // 2)
     start = datetime.now(UTC)
     service.encrypt("aes", DATA, correlation_id=_WANTED)
     time.sleep(0.01)  # the times of records are whole milliseconds
@@ -44,7 +45,7 @@ def audit_loads(operator: Client, service: Client, node: Target, folder: Path, s
     ours = partial(repeat_step, servers=node.endpoint.pids, seconds=seconds)
     theirs = partial(repeat_step, servers=(), seconds=seconds)
     in_period = partial(ours, partial(search, start_time=start, end_time=end), 1)
-    length = _fill(operator, node, RECORDS)
+    length = _fill(operator, service, RECORDS)
     yield {
         "find one request in the audit, per record": {
             OURS: partial(ours, search, length),
@@ -60,11 +61,17 @@ def audit_loads(operator: Client, service: Client, node: Target, folder: Path, s
         },
         f"search a short period in {length:,} records": {OURS: in_period},
     }
-    yield {f"search the same period in {_fill(operator, node, 10 * RECORDS):,} records": {OURS: in_period}}
+    yield {f"search the same period in {_fill(operator, service, 10 * RECORDS):,} records": {OURS: in_period}}
 
 
-def _fill(operator: Client, node: Target, records: int) -> int:
-    """Sends batches until the log has at least this many records, and returns its length."""
+def _fill(operator: Client, service: Client, records: int) -> int:
+    """Sends batches until the log has at least this many records, and returns its length.
+
+    Each item has its own id, because like items would otherwise share one record.
+    """
     while (length := operator.audit_heads().calls.length) < records:
-        node.measure(WORK["batch"], 2, 0.1)
+        ids = (f"request-{length + number}" for number in range(MAX_BATCH_ITEMS))
+        for result in service.batch(batch.encrypt("aes", DATA, correlation_id=each) for each in ids):
+            if isinstance(result, QkmsError):
+                raise CallsRefused(f"an item of a batch failed: {result}")
     return length
