@@ -128,6 +128,19 @@ def test_a_failure_is_named_and_the_advice_finishes_the_run(qkms, admin):
     assert list_primaries(admin) == [2] * 4 + [1] + [2] * 8, "a key that awaits its erasure is never selected"
 
 
+def test_a_key_without_a_version_fails_with_its_own_reason(admin):
+    admin.create_key("other-empty", skip_initial_version=True)
+    result = admin.rotate_keys(KeySelection(prefix="other"))
+    assert result.done == 1
+    assert isinstance(result.failures["other-empty"], e.NoPrimaryVersion)
+
+
+def test_the_message_about_an_erased_key_names_the_way_back(admin):
+    admin.erase_key("other", grace=timedelta())
+    with pytest.raises(e.KeyDeleted, match="qkms backup recover"):
+        admin.encrypt("other", b"")
+
+
 def test_an_update_selects_and_replaces_labels_with_different_options(qkms, admin):
     qkms("keys", "update", "--with-label", "tier=gold", "--add-label", "owner=sales", "--yes")
     assert [key.labels for key in admin.list_keys()][:2] == [{"owner": "sales", "tier": "gold"}, {}]

@@ -34,6 +34,8 @@ def rotate_listed(
     shared: SharedState, key: Key, request_id: str, timeout: float | None, *, immediately: bool
 ) -> Flow[Key]:
     """Like `rotate_key`, but first tries the primary version of the listing, which saves a read."""
+    if not key.primary_version:
+        raise e.NoPrimaryVersion(f"{key.name} has no version yet, so there is none to replace")
     request = pb.RotateKeyRequest(
         request_id=request_id, name=key.name, expected_primary_version=key.primary_version, immediately=immediately
     )

@@ -1,6 +1,7 @@
 """No update widens access without saying so: it asks on a terminal, and refuses a script without --yes."""
 
 import json
+import re
 import shlex
 from dataclasses import replace
 from itertools import product
@@ -22,12 +23,12 @@ from qkms_client.codec.decode_access import encode_rules
 from qkms_client.codec.decode_access import policy as decode_policy
 from qkms_client.codec.validation import list_rule_problems
 from qkms_client.widening.limits import compare_key
-from qkms_client.widening.policies import compare_rules
+from qkms_client.widening.policies import compare_role, compare_rules
 from qkms_node.access import policy
-from qkms_node.api.approvals.access_changes import compare_policy
+from qkms_node.api.approvals import access_changes
 from qkms_node.api.convert import access_fields, access_messages
-from qkms_node.ledger.access.records import PolicyRecord
-from qkms_node.service.restore.replay.narrowing import narrow_policy
+from qkms_node.ledger.access.records import PolicyRecord, RoleRecord
+from qkms_node.service.restore.replay.narrowing import narrow_policy, narrow_role
 from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -306,9 +307,40 @@ def test_the_command_a_restore_and_an_approver_agree_on_what_widens(old, new):
     narrowed = narrow_policy(old, new)
     assert not gains(old, narrowed)
     assert gains(narrowed, new) == gains(old, new)
-    shown = list(compare_policy(SimpleNamespace(policies={"p": old}, roles={}), "p", new.rules))
+    shown = list(access_changes.compare_policy(SimpleNamespace(policies={"p": old}, roles={}), "p", new.rules))
     if any(compare_rules(_load(old), _load(new))):
         assert any(line.startswith(("this ADDS: allow", "this REMOVES: deny")) for line in shown)
+
+
+_POLICIES = {
+    "allows": _store([Rule(("keys.get",), ("a",))]),
+    "also-allows": _store([Rule(("keys.get",), ("b",))]),
+    "denies": _store([Rule(("keys.get",), ("a",), allow=False)]),
+}
+_ROLES = st.builds(
+    lambda principals, policies: RoleRecord("r", "", tuple(principals), tuple(policies), 0, 0, 0),
+    _some("a", "ab", "a*", "*b", "*", least=1),
+    _some(*_POLICIES, least=1),
+)
+
+
+@given(_ROLES, _ROLES)
+def test_the_command_a_restore_and_an_approver_agree_on_what_widens_a_role(old, new):
+    def compare(before, after):
+        names = [f"policies/{each}" for each in before.policies]
+        rules = {f"policies/{name}": _load(each) for name, each in _POLICIES.items()}
+        return list(compare_role(before.principals, names, after.principals, after.policies, rules.get))
+
+    def gives(before, after):
+        return any(each.startswith("gives") for each in compare(before, after))
+
+    narrowed, _ = narrow_role(old, new, _POLICIES)
+    assert not gives(old, narrowed)
+    assert gives(narrowed, new) == gives(old, new)
+    state = SimpleNamespace(policies=_POLICIES, roles={"r": old})
+    shown = "\n".join(access_changes.compare_role(state, "r", new.principals, new.policies))
+    if compare(old, new):
+        assert re.search("this ADDS for .*: allow|this REMOVES from .*: deny", shown)
 
 
 def test_single_principals_are_added_and_removed_without_yes(qkms):

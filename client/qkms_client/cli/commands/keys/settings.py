@@ -146,7 +146,7 @@ SETTINGS = (
     Setting(
         "labels",
         _label("Label of the key; may be repeated."),
-        _label("With KEY, replace all its labels. Without KEY, select the keys with this label. May be repeated."),
+        _label("Replace all labels of KEY; may be repeated. To select keys, use --with-label."),
         lambda given: pairs(given, "--label") or None,
     ),
     Setting(
