@@ -1,42 +1,68 @@
 """Tests a column before its first search or unique write, which both overlook a row with another index.
 
-After a table is renamed, or a filled column gets an `index_key`, no stored index matches any more. One stored
-row shows that. It is a sample: only `reencrypt` reads every row.
+After a table is renamed, or a filled column gets an `index_key`, no stored index matches any more. A few stored
+rows show that. They are a sample: only `reencrypt` reads every row.
 """
 
+import time
+from collections.abc import Callable
+from math import inf
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
+from sqlalchemy.exc import DBAPIError
 
-from qkms_client.sqlalchemy.cells import Cells, is_cell
+from qkms_client.sqlalchemy.cells import Cells
 from qkms_client.sqlalchemy.stored import BINARY, Unconverted, fetch_beside, find_execution
 
-_SAMPLE_ROWS = 8
-"""The first cell among these counts, or one without an index.
-A stray plaintext must not stop every search, so only a majority does."""
+WINDOW_ROWS = 500
+"""The sample comes from this many rows at each end of the table, so an empty column costs no full scan."""
+AGAIN_S = 60.0
+"""Time until a sample that has met `statement_timeout` is tried again, as when a policy hides most rows."""
 
-_PASSED: WeakKeyDictionary[sa.Dialect, set[object]] = WeakKeyDictionary()
-"""The columns that have passed, for each engine, which has a dialect of its own."""
+_SAMPLE_ROWS = 8
+_CANCELLED = "57014"
+
+_DUE: WeakKeyDictionary[sa.Dialect, dict[object, float]] = WeakKeyDictionary()
+"""When each column is tested next, for each engine, which has a dialect of its own."""
 
 
 def require_searchable(cells: Cells, searched: Any) -> None:
     """Raises CiphertextRejected, each time until `reencrypt` has run, if the sample would not be found."""
     if (execution := find_execution()) is None:
         return
-    passed = _PASSED.setdefault(execution.dialect, set())
-    schemas = execution.execution_options.get("schema_translate_map") or {}
     for column in searched.base_columns:
         table = getattr(column, "table", None)
         # The guard refuses a union with another column.
-        if not isinstance(table, sa.Table) or getattr(column.type, "name", None) != cells.name:
-            continue
-        place = schemas.get(table.schema, table.schema), table.name, column.name, cells.name, cells.index_key
-        if place in passed:
-            continue
-        stored = sa.type_coerce(table.c[column.key], Unconverted())
-        rows = fetch_beside(execution, sa.select(stored).where(stored.is_not(None)).limit(_SAMPLE_ROWS))
-        sample = [bytes(value) for (value,) in rows if isinstance(value, BINARY) and is_cell(bytes(value))]
-        if rows:
-            cells.require_found(min(sample, key=cells.has_index) if 2 * len(sample) >= len(rows) else b"")
-        passed.add(place)
+        if isinstance(table, sa.Table) and getattr(column.type, "name", None) == cells.name:
+            check_once(execution, table.c[column.key], cells.require_found)
+
+
+def check_once(execution: Any, column: Any, check: Callable[[list[bytes]], object]) -> None:
+    """Passes a sample of the column to `check`, unless it has accepted one from this engine and schema."""
+    due = _DUE.setdefault(execution.dialect, {})
+    table = column.table
+    schema = (execution.execution_options.get("schema_translate_map") or {}).get(table.schema, table.schema)
+    place = schema, table.name, column.name, column.type.name, column.type.index_key, check.__name__
+    if time.monotonic() < due.get(place, -inf):
+        return
+    try:
+        sample = fetch_sample(column, lambda query: fetch_beside(execution, query))
+    except DBAPIError as error:
+        cause: Any = error.orig  # Each driver keeps the code elsewhere.
+        if _CANCELLED in str([getattr(cause, "sqlstate", ""), getattr(cause, "pgcode", ""), cause.args]):
+            due[place] = time.monotonic() + AGAIN_S
+        raise
+    check(sample)
+    due[place] = inf
+
+
+def fetch_sample(column: Any, fetch: Callable[[sa.Select[Any]], Any]) -> list[bytes]:
+    """Returns a few stored values of a column. One that is not binary becomes empty."""
+    first = sa.select(sa.type_coerce(column, Unconverted()).label("cell")).limit(WINDOW_ROWS)
+    last = first.order_by(*(key.desc() for key in column.table.primary_key))
+    rows = sa.union_all(*(each.subquery().select() for each in (first, last))).subquery()
+    query = sa.select(rows.c.cell).where(rows.c.cell.is_not(None)).limit(_SAMPLE_ROWS)
+    distinct = dict.fromkeys(bytes(value) if isinstance(value, BINARY) else value for (value,) in fetch(query))
+    return [value if isinstance(value, bytes) else b"" for value in distinct]

@@ -47,18 +47,23 @@ def find_execution() -> Any:
     A type is not told which statement it serves. No event encloses just the conversion, either: a column's default
     can run other statements before it.
     """
+    return find_local("self")
+
+
+def find_local(name: str) -> Any:
+    """Returns a variable of the function in which SQLAlchemy is converting parameters, or None."""
     frame = inspect.currentframe()
     while frame and frame.f_code is not _PREPARATION:
         frame = frame.f_back
-    return frame.f_locals["self"] if frame else None
+    return frame.f_locals.get(name) if frame else None
 
 
-def fetch_beside(execution: Any, query: sa.Select[Any]) -> Sequence[Any]:
-    """Runs a query in the transaction and the schema of a statement that is not sent yet."""
+def fetch_beside(execution: Any, query: sa.Executable) -> Sequence[Any]:
+    """Runs a statement in the transaction and the schema of another one that is not sent yet."""
     schemas = execution.execution_options.get("schema_translate_map")
     options = {"schema_translate_map": schemas} if schemas else {}
-    rows: Sequence[Any] = execution.root_connection.execute(query, execution_options=options).all()
-    return rows
+    result = execution.root_connection.execute(query, execution_options=options)
+    return list(result) if result.returns_rows else []
 
 
 def list_elements(roots: Iterable[Any]) -> list[Any]:

@@ -213,7 +213,8 @@ def sign_with_key_objects():
 
 
 def encrypt_a_column():
-    from sqlalchemy import Column, Integer, MetaData, Table, create_engine, select
+    from sqlalchemy import create_engine, select
+    from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
     from qkms_client.sqlalchemy import EncryptedString
 
@@ -221,7 +222,16 @@ def encrypt_a_column():
         kind = EncryptedString(
             kms, create(kms), index_key=create(kms, algorithm="HMAC_SHA256", allow_older_versions=True)
         )
-        users = Table("users", MetaData(), Column("id", Integer, primary_key=True), Column("email", kind))
+
+        class Base(DeclarativeBase):
+            pass
+
+        class User(Base):
+            __tablename__ = "users"
+            id: Mapped[int] = mapped_column(primary_key=True)
+            email: Mapped[str | None] = mapped_column(kind)
+
+        users = User.__table__
         users.create(database)
         database.execute(users.insert(), [{"email": "a@example.com"}, {"email": "b@example.com"}])
         found = database.execute(select(users).where(users.c.email == "b@example.com")).all()

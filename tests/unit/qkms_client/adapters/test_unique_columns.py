@@ -1,5 +1,7 @@
 """A unique encrypted column stays unique while its index key has several versions."""
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +12,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError, InvalidRequestError
 
 from basics.unique_keys import create_key
 from qkms_client.sqlalchemy import EncryptedString, Reencryption, blind_index, reencrypt, writes
+from qkms_dev.cluster.waits import patient
 from sdk_rigs.adapter_guides import count_calls
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -59,6 +62,8 @@ def test_no_kind_of_write_adds_a_duplicate_after_a_rotation(db, engine):
     for email in (ADA, BOB):
         db.run(users.insert().values(email=email))
         db.rotate()
+    with engine.connect() as connection:
+        bob = connection.scalar(sa.select(sa.func.max(users.c.id)))  # PostgreSQL's sequence has skipped a number.
     literal = sa.bindparam("new", ADA, users.c.email.type, literal_execute=True)
     statements = [
         (users.insert().values(email=ADA), None),
@@ -66,9 +71,9 @@ def test_no_kind_of_write_adds_a_duplicate_after_a_rotation(db, engine):
         (users.insert().values([{"email": "new"}, {"email": ADA}]), None),
         (users.insert().values(email=literal), None),
         (sa.insert(User), [{"email": ADA}]),
-        (sa.update(User), [{"id": 2, "email": ADA}]),
+        (sa.update(User), [{"id": bob, "email": ADA}]),
         (sa.update(User).where(User.email == BOB).values(email=ADA), None),
-        (sa.update(alias := users.alias()).where(alias.c.id == 2).values(email=ADA), None),
+        (sa.update(alias := users.alias()).where(alias.c.id == bob).values(email=ADA), None),
         (sa.lambda_stmt(lambda: users.insert()), {"email": ADA}),
     ]
     if engine.name == "postgresql":
@@ -152,8 +157,13 @@ def test_only_a_key_with_several_versions_costs_a_query(db, kms, engine, monkeyp
     assert write("first") == ["SELECT", "mac", "INSERT"]  # It tests a stored value, once in each process.
     assert write("a") == ["mac", "INSERT"]
     db.rotate()
-    assert write("b") == ["mac", "batch", "SELECT", "INSERT"]
-    assert write("c") == ["batch", "SELECT", "INSERT"]
+    looking = {
+        "sqlite": ["DELETE", "SELECT"],
+        "mysql": ["SELECT", "SELECT"],
+        "postgresql": ["SELECT", "SAVEPOINT", "INSERT", "ROLLBACK", "RELEASE", "SELECT"],
+    }[engine.name]
+    assert write("b") == ["mac", "batch", *looking, "INSERT"]
+    assert write("c") == ["batch", *looking, "INSERT"]
     reencrypt(engine, users.c.email)
     kms.update_key(db.key, min_encrypt_version=2)
     assert write("d") == ["batch", "INSERT"]
@@ -204,3 +214,48 @@ def test_the_query_uses_the_schema_of_its_statement_and_raises_the_errors_of_the
     db.run(sa.text("CREATE SCHEMA acme; ALTER TABLE users SET SCHEMA acme"))
     with pytest.raises(IntegrityError):
         db.run(insert)
+
+
+@pytest.mark.parametrize("way", ["insert", "upsert", "autocommit"])
+def test_a_write_waits_for_an_open_transaction_from_before_the_rotation(db, engine, way):
+    if (way, engine.name) == ("autocommit", "sqlite"):
+        way = "insert"  # SQLite's lock ends with each statement.
+    users = db.create()
+    insert = {"sqlite": sqlite, "postgresql": postgresql, "mysql": mysql}[engine.name].insert(users)
+    insert = insert.values(email=ADA)
+    if way == "upsert" and engine.name == "mysql":
+        insert = insert.on_duplicate_key_update(tenant=2)
+    elif way == "upsert":
+        insert = insert.on_conflict_do_update(index_elements=[blind_index(users.c.email)], set_={"tenant": 2})
+    other = engine.execution_options(**{"isolation_level": "AUTOCOMMIT"} if way == "autocommit" else {})
+    is_waiting = threading.Event()
+
+    @sa.event.listens_for(other, "before_cursor_execute")
+    def note(connection, cursor, statement, *_):
+        if statement.startswith(("INSERT", "DELETE")) or "SHARE" in statement:
+            is_waiting.set()
+
+    def write():
+        with other.begin() as connection:
+            connection.execute(insert)
+
+    with ThreadPoolExecutor(1) as pool, engine.connect() as first:
+        first.execute(users.insert().values(email=ADA))
+        db.rotate()
+        db.rotate()
+        second = pool.submit(write)
+        assert is_waiting.wait(patient(10))
+        first.commit()
+    assert isinstance(second.exception(), type(None) if way == "upsert" else IntegrityError)
+    assert db.read(users) == [(2 if way == "upsert" else 1, ADA)]
+
+
+@with_servers
+def test_a_row_that_is_newer_than_the_snapshot_is_no_less_unique(db, engine):
+    users = db.create()
+    with engine.connect().execution_options(isolation_level="REPEATABLE READ") as connection:
+        assert connection.execute(users.select()).all() == []
+        db.run(users.insert().values(email=ADA))
+        db.rotate()
+        with pytest.raises(IntegrityError):
+            connection.execute(users.insert().values(email=ADA))
