@@ -94,7 +94,7 @@ def _restore(cluster):
     _, _, init, copy, install, restore = cluster.read("restore", "Restore a cluster", in_west)
     assert "supply" not in shell.run(use_topology(init, "example"))
     install_nodes(cluster, copy, install)
-    planned = shell.run(f"{restore} --dry-run", typed=cluster.shares, status=REFUSED)
+    planned = shell.run(f"{restore.strip()} --dry-run", typed=cluster.shares, status=REFUSED)
     assert "may allow more than the lost cluster did" in planned
     _undo_differences(cluster, planned)
     with_old_certificate = restore.replace("example/operator/profile-west.toml", "alice/profile.toml")
