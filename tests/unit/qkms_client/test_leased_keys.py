@@ -175,6 +175,40 @@ def test_each_renewal_comes_at_half_of_the_time() -> None:
     assert renewals == [30, 60, 90, 120]
 
 
+@pytest.mark.parametrize("times", [[0.0], [0.0, 0.1, 0.2], [0.0, 0.1, 20.0, 20.1, 20.2]])
+def test_a_lease_that_is_not_in_steady_use_ends_without_a_renewal(times) -> None:
+    book = lease_book.LeaseBook()
+    lease = lease_book.Lease("keys/cards", (), 1, Grade.PQC, Cipher(bytes(32)), 1, 0, 0, reported_ahead=1)
+    lease.extend(0.0, 30.0)
+    book.add(lease)
+    for now in times:
+        assert book.due(now) == []
+        assert book.use("keys/cards", (), 1, now)
+    assert book.due(29.0) == []
+    assert book.due(30.0) == ([(lease, (0, len(times) - 1))] if times[1:] else [])
+    assert lease.has_ended
+
+
+def test_ten_thousand_leases_are_kept_and_seldom_searched() -> None:
+    book = lease_book.LeaseBook()
+    cipher = Cipher(bytes(32))
+    for number in range(10_000):
+        book.add(lease_book.Lease(f"keys/{number}", (), 1, Grade.PQC, cipher, 1, 30 + number / 1_000, 15))
+    assert all(book.use(f"keys/{number}", (), 1, 10.0) for number in range(10_000))
+    reports = [due for tick in range(50_000) if (due := book.due(tick / 1_000))]
+    assert sum(map(len, reports)) == 10_000
+    assert len(reports) < 50
+
+
+@pytest.mark.parametrize("ending", ["disable_key", "erase_key"])
+def test_a_key_that_is_out_of_use_costs_one_call_and_reports_no_use(server, kms, ending) -> None:
+    getattr(kms, ending)("cards")
+    with pytest.raises(e.KeyDisabled):
+        kms.leased_key("cards").encrypt(b"x")
+    [record] = [each for each in kms.query_audit(AuditChain.CALLS) if each.method.startswith("CryptoService/")]
+    assert (record.method, record.encrypted) == ("CryptoService/LeaseKey", 0)
+
+
 def test_the_uses_of_a_lease_that_ended_are_reported() -> None:
     book = lease_book.LeaseBook()
     book.add(lease_book.Lease("keys/cards", (), 1, Grade.PQC, Cipher(bytes(32)), 1, 60.0, 30.0))
@@ -193,7 +227,7 @@ def test_uses_are_audited_in_sum(server: MemoryServer, kms: Client) -> None:
     with server.client("auditor") as auditor:
         records = [r for r in auditor.query_audit(AuditChain.CALLS) if r.method == "CryptoService/LeaseKey"]
     assert {r.resource for r in records} == {"keys/cards"}
-    assert [(r.encrypted, r.decrypted) for r in records] == [(0, 0), (30, 1)]
+    assert [(r.encrypted, r.decrypted) for r in records] == [(1, 0), (29, 1)]
 
 
 @pytest.mark.usefixtures("time_to_report")
@@ -212,15 +246,15 @@ def test_nobody_waits_for_a_renewal_and_no_use_is_lost_if_it_fails(
         cards = other.leased_key("cards")
         with monkeypatch.context() as during:
             during.setattr(other, "batch", hangs)
-            cards.encrypt(b"x")
-            cards.encrypt(b"x")
+            for _ in range(3):
+                cards.encrypt(b"x")
             assert begun.wait(patient(10))
             cards.encrypt(b"x")
             end.set()
             other._wait_for_background(patient(10))
     with server.client("auditor") as auditor:
         records = [r for r in auditor.query_audit(AuditChain.CALLS) if r.method == "CryptoService/LeaseKey"]
-    assert [r.encrypted for r in records] == [0, 3]
+    assert [r.encrypted for r in records] == [1, 3]
 
 
 @pytest.mark.usefixtures("time_to_report")
@@ -258,6 +292,7 @@ def test_a_service_that_may_only_decrypt_does_not_encrypt(
         kms.compromise_version("cards", 1, reason="a copy was found")
     else:
         kms.update_key("cards", required_context=["tenant"])
+    cards.decrypt(sealed)
     cards.decrypt(sealed)  # begins a renewal
     kms._wait_for_background(patient(10))
     refused = e.VersionCompromised if change == "compromised" else e.InvalidField

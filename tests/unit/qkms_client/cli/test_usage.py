@@ -152,7 +152,8 @@ def test_a_refused_renewal_is_no_call_for_the_version(server, admin, monkeypatch
     for key in ("pay", "other"):
         admin.create_key(key, allow_leases=True)
     with Client(server.profile("shop")) as shop:
-        shop.leased_key("pay").encrypt(b"data")
+        for _ in range(2):
+            shop.leased_key("pay").encrypt(b"data")
         admin.disable_version("pay", 1)
         shop.leased_key("other").encrypt(b"data")
         shop._wait_for_background(30)
