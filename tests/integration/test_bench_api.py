@@ -28,6 +28,7 @@ def test_every_kind_of_work_is_measured(tmp_path, monkeypatch):
     monkeypatch.setattr(load, "WARM_UP_S", 0)
     monkeypatch.setattr(audit, "RECORDS", 100)
     monkeypatch.setattr(sdk, "CALLS_PER_TASK", 1)
+    monkeypatch.setattr(sdk, "CUSTOMERS", 3)
     peer = installed()
     single, cluster = bench_api(tmp_path, Settings(seconds=0.02, repetitions=1, connections=4), peer)
     assert list(single)[:-4] == [*(work.title for work in WORK.values()), *sdk.ITEMS]

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from sqlalchemy.exc import DBAPIError
 
 from qkms_client.sqlalchemy.cells import Cells
-from qkms_client.sqlalchemy.stored import BINARY, Unconverted, fetch_beside, find_execution
+from qkms_client.sqlalchemy.stored import BINARY, Unconverted, fetch_beside, find_execution, find_schema
 
 WINDOW_ROWS = 500
 """The sample comes from this many rows at each end of the table, so an empty column costs no full scan."""
@@ -43,8 +43,7 @@ def check_once(execution: Any, column: Any, check: Callable[[list[bytes]], objec
     """Passes a sample of the column to `check`, unless it has accepted one from this engine and schema."""
     due = _DUE.setdefault(execution.dialect, {})
     table = column.table
-    schema = (execution.execution_options.get("schema_translate_map") or {}).get(table.schema, table.schema)
-    place = schema, table.name, column.name, column.type.name, column.type.index_key, check.__name__
+    place = find_schema(execution, table), table.name, column.name, column.type._static_cache_key, check.__name__
     if time.monotonic() < due.get(place, -inf):
         return
     try:
@@ -59,10 +58,15 @@ def check_once(execution: Any, column: Any, check: Callable[[list[bytes]], objec
 
 
 def fetch_sample(column: Any, fetch: Callable[[sa.Select[Any]], Any]) -> list[bytes]:
-    """Returns a few stored values of a column. One that is not binary becomes empty."""
-    first = sa.select(sa.type_coerce(column, Unconverted()).label("cell")).limit(WINDOW_ROWS)
+    """Returns a few stored values of a column, each of another customer. One that is not binary becomes empty."""
+    owners = [each.label("owner") for each in column.table.c if each.name == column.type.customer]
+    first = sa.select(sa.type_coerce(column, Unconverted()).label("cell"), *owners).limit(WINDOW_ROWS)
     last = first.order_by(*(key.desc() for key in column.table.primary_key))
     rows = sa.union_all(*(each.subquery().select() for each in (first, last))).subquery()
-    query = sa.select(rows.c.cell).where(rows.c.cell.is_not(None)).limit(_SAMPLE_ROWS)
+    query = sa.select(rows.c.cell).where(rows.c.cell.is_not(None))
+    if owners:
+        rows = query.add_columns(sa.func.row_number().over(partition_by=rows.c.owner).label("place")).subquery()
+        query = sa.select(rows.c.cell).where(rows.c.place == 1)
+    query = query.limit(_SAMPLE_ROWS)
     distinct = dict.fromkeys(bytes(value) if isinstance(value, BINARY) else value for (value,) in fetch(query))
     return [value if isinstance(value, bytes) else b"" for value in distinct]

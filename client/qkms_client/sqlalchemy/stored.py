@@ -58,6 +58,11 @@ def find_local(name: str) -> Any:
     return frame.f_locals.get(name) if frame else None
 
 
+def find_schema(execution: Any, table: Any) -> Any:
+    """Returns the schema in which a statement uses a table."""
+    return (execution.execution_options.get("schema_translate_map") or {}).get(table.schema, table.schema)
+
+
 def fetch_beside(execution: Any, query: sa.Executable) -> Sequence[Any]:
     """Runs a statement in the transaction and the schema of another one that is not sent yet."""
     schemas = execution.execution_options.get("schema_translate_map")

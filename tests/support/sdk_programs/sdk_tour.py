@@ -237,6 +237,20 @@ def encrypt_a_column():
         found = database.execute(select(users).where(users.c.email == "b@example.com")).all()
         assert found == [(2, "b@example.com")]
 
+        prefix = create(kms)
+        kms.create_key(f"{prefix}-7")
+
+        class Contact(Base):
+            __tablename__ = "contacts"
+            id: Mapped[int] = mapped_column(primary_key=True)
+            email: Mapped[str] = mapped_column(EncryptedString(kms, prefix + "-{id}"))
+
+        contacts = Contact.__table__
+        contacts.create(database)
+        database.execute(contacts.insert().values(id=7, email="a@example.com"))
+        database.execute(contacts.update().where(contacts.c.id == 7).values(email="c@example.com"))
+        assert database.execute(select(contacts)).all() == [(7, "c@example.com")]
+
 
 def run_command(*arguments, stdin=b"", status=0):
     done = subprocess.run([QKMS, *arguments], input=stdin, capture_output=True)

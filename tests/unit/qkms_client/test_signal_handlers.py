@@ -89,5 +89,5 @@ def test_a_finalizer_within_a_use_closes_and_reports_the_uses(server, monkeypatc
     with pytest.raises(ClientClosed):
         cards.encrypt(b"x")
     with server.client("auditor") as auditor:
-        *_, report = auditor.query_audit(AuditChain.CALLS, principal=kms.principal)
-    assert report.encrypted == 3
+        records = list(auditor.query_audit(AuditChain.CALLS, principal=kms.principal))
+    assert sum(each.encrypted for each in records) == 3

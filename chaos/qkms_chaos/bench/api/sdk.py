@@ -11,6 +11,7 @@ import os
 import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from datetime import timedelta
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
@@ -49,6 +50,10 @@ CONCURRENT = f"{TASKS} async tasks"
 LEASED = "encryption with a leased key"
 COLUMN = "insert and read an encrypted column"
 INDEXED = "insert into an indexed column"
+READ_SHARED = "read a column with one key"
+READ_OWN = "read a column with a key for each customer"
+READ_FIRST = "the same with a new client, which has no leases"
+CUSTOMERS = 10_000
 ORM_ROWS = {"insert and read one object of the ORM": 1, "insert and read 100 objects of the ORM": 100}
 ITEMS = {
     SINGLE: 1,
@@ -57,6 +62,7 @@ ITEMS = {
     CONCURRENT: TASKS * CALLS_PER_TASK,
     **dict.fromkeys((LEASED, COLUMN, INDEXED), ROWS),
     **ORM_ROWS,
+    **dict.fromkeys((READ_SHARED, READ_OWN, READ_FIRST), CUSTOMERS),
 }
 """How many items one step of each row has."""
 
@@ -123,6 +129,7 @@ def _use_sdk(stack: ExitStack, runner: asyncio.Runner, profile: Profile) -> _Ste
         steps[COLUMN] = _use_table(stack, "ours", column(), reads=True)
         steps[INDEXED] = _use_table(stack, "ours_indexed", column(index_key="index"), reads=False)
         steps |= _use_orm(stack, "our_objects", column())
+        steps |= _use_listings(stack, kms)
     return steps
 
 
@@ -248,6 +255,40 @@ def _use_table(stack: ExitStack, name: str, column_type: Any, *, reads: bool) ->
                 connection.execute(table.select()).all()
 
     return step
+
+
+def _use_listings(stack: ExitStack, kms: Client) -> _Steps:
+    """Returns steps that read one value of each customer from SQLite in memory. No lease ends between them."""
+    import sqlalchemy as sa
+
+    from qkms_client.sqlalchemy import EncryptedBytes
+
+    for customer in range(CUSTOMERS):
+        kms.create_key(f"customer-{customer}", allow_leases=True, max_staleness=timedelta(hours=1))
+    engine = sa.create_engine("sqlite://")
+    stack.callback(engine.dispose)
+    connection = stack.enter_context(engine.connect())
+    clients = [stack.enter_context(Client(kms.profile))]
+    table = sa.Table(
+        "listed",
+        sa.MetaData(),
+        sa.Column("customer", sa.Integer),
+        sa.Column("shared", EncryptedBytes(lambda: clients[-1], "leased")),
+        sa.Column("own", EncryptedBytes(lambda: clients[-1], "customer-{customer}")),
+    )
+    table.create(connection)
+    rows = [{"customer": each, "shared": DATA, "own": DATA} for each in range(CUSTOMERS)]
+    connection.execute(table.insert(), rows)
+
+    def read(column: str) -> None:
+        connection.scalars(sa.select(table.c[column])).all()
+
+    def read_first() -> None:
+        clients.append(Client(kms.profile))
+        read("own")
+        clients.pop().close()
+
+    return {READ_SHARED: partial(read, "shared"), READ_OWN: partial(read, "own"), READ_FIRST: read_first}
 
 
 def _use_orm(stack: ExitStack, name: str, column_type: Any) -> _Steps:

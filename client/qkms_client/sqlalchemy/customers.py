@@ -1,0 +1,162 @@
+"""The cells of a column with a key for each customer, as in "customer-{customer_id}". Knows nothing of SQL.
+
+    cell   = [index] || ciphertext || ending
+    ending = "@" || mark of the keys' names || mark of the column || "/" || the customer's id
+
+The id chooses the key, so a cell can be read without its row. The column's check, not this module, proves that
+the id is that of the row. It also proves the marks, so no cell has another name or index key than the model.
+"""
+
+import os
+import re
+import time
+from dataclasses import dataclass
+from functools import lru_cache
+from hashlib import sha256
+from typing import Any, NoReturn
+from uuid import UUID
+from weakref import WeakKeyDictionary
+
+from qkms.crypto import labels
+from qkms.crypto.ciphertext import FORMAT, OVERHEAD
+from qkms_client import errors as e
+from qkms_client.flows.crypto.lease_book import BARRED_S, MAX_LEASES
+from qkms_client.sqlalchemy.cells import UNREADABLE, Cells
+from qkms_client.sync.client import Client
+
+DISABLED_S = 1.0
+"""Time for which a disabled key is not asked for again, so that its rows do not cost a call each."""
+
+_TEMPLATE = re.compile(r"(keys/[^{}]+)\{([^{}]+)\}([^{}]*)")
+_ID = re.compile(r"0|[1-9][0-9]{0,18}|[0-9a-f]{32}")
+_MARK_DIGITS = 6
+_CLEARED = FORMAT + bytes(4)
+"""The beginning of a cell that `reencrypt` has cleared. No key has a version 0."""
+
+_REFUSED: WeakKeyDictionary[Client, dict[str, tuple[float, Unreadable]]] = WeakKeyDictionary()
+"""By the name of a key, until when its values are unreadable without a call."""
+
+
+@dataclass(frozen=True)
+class Unreadable:
+    """Stands for a value whose customer's key is erased (`is_erased`), or is disabled and may come back.
+
+    It cannot pass for a value or for NULL: `str()` and `bool()` raise KeyDeleted or KeyDisabled.
+    """
+
+    key: str
+    is_erased: bool
+
+    def _refuse(self) -> NoReturn:
+        kind, state = (e.KeyDeleted, "erased") if self.is_erased else (e.KeyDisabled, "disabled")
+        raise kind(f"{self.key} is {state}; test for Unreadable before you use a value of this column")
+
+    __bool__ = __str__ = _refuse
+
+
+@dataclass
+class OwnCells(Cells):
+    """The cells of one customer. All columns have one context, so that a customer needs only one lease."""
+
+    ending: bytes = b""
+
+    def __post_init__(self) -> None:
+        self._context = {"use": "columns"}
+        self._aad = labels.lp(self.name)
+
+    def build_cleared(self) -> bytes:
+        """Returns a cell that reads as erased. Its random bytes conflict with no other row in a unique index."""
+        return _CLEARED + os.urandom(OVERHEAD - len(_CLEARED)) + self.ending
+
+    def _open(self, cell: bytes) -> tuple[bytes, bytes] | e.QkmsError:
+        """Accepts any mark of a column, because `reencrypt` also reads cells with a former name or index key."""
+        body, ending = cell[: -len(self.ending)], cell[-len(self.ending) :]
+        start, end = 1 + _MARK_DIGITS, 1 + 2 * _MARK_DIGITS
+        if ending != self.ending and ending != self.ending[:start] + ending[start:end] + self.ending[end:]:
+            return _refuse_ending(self.name)
+        return e.KeyDeleted(f"{self.key} is erased") if body.startswith(_CLEARED) else super()._open(body)
+
+
+@dataclass
+class CustomerCells(Cells):
+    """Indexes with the key that all customers share, and decrypts with the key that each cell names."""
+
+    _OF_ONE_CUSTOMER = (e.KeyDeleted, e.KeyDisabled, e.KeyNotFound, e.NoPrimaryVersion, *UNREADABLE)
+
+    def __post_init__(self) -> None:
+        if not (found := _TEMPLATE.fullmatch(self.key)):
+            raise ValueError("a key for each customer has a prefix and one column, as in 'customer-{customer_id}'")
+        self._prefix, self.customer, self._suffix = found.groups()
+        described = labels.lp(self._prefix, self._suffix), labels.lp(self.name, self.index_key or "")
+        self.mark = "".join(sha256(each).hexdigest()[:_MARK_DIGITS] for each in described)
+        self._recall = lru_cache(MAX_LEASES)(self._build_own)
+
+    def of(self, customer: object) -> OwnCells:
+        """Returns the cells of one customer. Raises InvalidField unless it is a natural number or a UUID."""
+        text = str(customer).lower() if isinstance(customer, int | UUID | str) else ""
+        if own := self._recall((text.replace("-", "") if len(text) == 36 else text).encode()):
+            return own
+        raise e.InvalidField(f"{self.name} needs a UUID, or an integer from 0 on, in {self.customer} of each row")
+
+    def decrypt(self, cell: bytes) -> Any:
+        """Returns the value, or Unreadable. Other failures raise, so that no outage looks like an erasure."""
+        if not (own := self._recall(cell[-33:].rpartition(b"/")[2])):
+            raise _refuse_ending(self.name)
+        if _REFUSED and (known := _REFUSED.get(self._connect(), {}).get(own.key)) and time.monotonic() < known[0]:
+            return known[1]
+        try:
+            return own.decrypt(cell)
+        except (e.KeyDeleted, e.KeyDisabled) as error:
+            unreadable = Unreadable(own.key, isinstance(error, e.KeyDeleted))
+        if not cell.startswith(
+            _CLEARED
+        ):  # That says nothing about the key, which a restore may have brought back.
+            refused = _REFUSED.setdefault(self._connect(), {})
+            if len(refused) >= MAX_LEASES:
+                refused.clear()
+            refused[own.key] = time.monotonic() + (BARRED_S if unreadable.is_erased else DISABLED_S), unreadable
+        return unreadable
+
+    def require_found(self, sample: list[bytes]) -> None:
+        """Leaves out the cleared cells, which have no index."""
+        super().require_found([cell for cell in sample if not cell.startswith(_CLEARED)])
+
+    def read_sample(self, cells: list[bytes]) -> list[tuple[bytes, bytes]]:
+        """Raises only if no customer's cell decrypts, because one customer's lost key must stop no other."""
+        foreign = None
+        for cell in cells:
+            try:
+                if isinstance(value := self.decrypt(cell), bytes):
+                    return [(cell, value)]
+            except (e.CiphertextRejected, e.KeyNotFound, e.VersionNotFound) as error:
+                foreign = error
+            except (e.PermissionDenied, *UNREADABLE):
+                pass
+        if foreign:
+            foreign.add_note(f"no sampled value of {self.name} decrypts; does the profile name the right cluster?")
+            raise foreign
+        return []
+
+    def fetch_heads(self) -> dict[int, bytes]:
+        """The keys of different customers have different versions."""
+        return {}
+
+    def _build_own(self, digits: bytes) -> OwnCells | None:
+        if not _ID.fullmatch(text := digits.decode("latin-1")):
+            return None
+        key = f"{self._prefix}{UUID(text) if len(text) == 32 else text}{self._suffix}"
+        return OwnCells(self.source, key, self.index_key, self.name, f"@{self.mark}/{text}".encode())
+
+
+def build_cells(source: Any, key: str, index_key: str | None, name: str) -> Cells:
+    """Returns the cells of a column, with one key or with one for each customer."""
+    if index_key and "{" in index_key:
+        raise ValueError("index_key must be one key for all customers, or else a search could miss rows")
+    return (CustomerCells if "{" in key else Cells)(source, key, index_key, name)
+
+
+def _refuse_ending(name: str) -> e.QkmsError:
+    return e.CiphertextMalformed(
+        f"a value of {name} is not encrypted for the customer of its row; reencrypt moves values with from_key or "
+        "from_plaintext, but never from another customer"
+    )

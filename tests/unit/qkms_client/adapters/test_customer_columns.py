@@ -1,0 +1,575 @@
+"""Columns with a key for each customer: writes, erasures, re-encryption, migrations and the stored format."""
+
+import pickle
+import sys
+from datetime import timedelta
+from hashlib import sha256
+from pathlib import Path
+from runpy import run_path
+from types import SimpleNamespace
+from uuid import uuid4
+
+import pytest
+import sqlalchemy as sa
+from alembic.autogenerate import produce_migrations, render_python_code
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy import orm
+from sqlalchemy.dialects import postgresql, sqlite
+from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, InvalidRequestError, StatementError
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+from one_node.data_loss import LosableServer
+from other_servers.postgres import run_pgbouncer
+from qkms_client import Client, Rule
+from qkms_client import errors as e
+from qkms_client.sqlalchemy import (
+    Ciphertext,
+    EncryptedString,
+    Reencryption,
+    Unreadable,
+    add_customer_check,
+    blind_index,
+    customers,
+    reencrypt,
+    render_item,
+)
+from qkms_client.testing import MemoryServer
+from qkms_client.types.access import AuditChain
+from qkms_dev.cluster.waits import patient
+from sdk_rigs.adapter_guides import load_guide
+from sdk_rigs.customer_tables import connect, create_keys, define_user
+
+pytestmark = [pytest.mark.node, pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*expression-based index")]
+
+EXAMPLES = Path(__file__).parents[4] / "examples"
+ADA, BOB, EVE = "ada@example.com", "bob@example.com", "eve@example.com"
+ROWS = [(1, ADA), (2, BOB)]
+both = pytest.mark.parametrize("create_engine", ["sqlite", "postgresql"], indirect=True)
+only_sqlite = pytest.mark.parametrize("create_engine", ["sqlite"], indirect=True)
+only_postgresql = pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+
+
+@pytest.fixture
+def prefix(kms):
+    return create_keys(kms)
+
+
+@pytest.fixture
+def db(kms, prefix, engine):
+    return fill(engine, define_user(kms, prefix))
+
+
+@pytest.fixture
+def restart(server, prefix, engine):
+    """Returns the model as a new process has it, without leases."""
+    clients = []
+
+    def start(**options):
+        clients.append(server.client("shop"))
+        return connect(engine, define_user(clients[-1], prefix, **options))
+
+    yield start
+    for client in clients:
+        client.close()
+
+
+def fill(engine, model):
+    model.metadata.create_all(engine)
+    db = connect(engine, model)
+    db.add(*ROWS)
+    return db
+
+
+def erase(kms, prefix, customer):
+    return Unreadable(kms.erase_key(f"{prefix}-{customer}", grace=timedelta()).name, is_erased=True)
+
+
+def build_insert(engine, model):
+    return (sqlite if engine.name == "sqlite" else postgresql).insert(model)
+
+
+def drop_checks(engine):
+    with (
+        engine.begin() as connection,
+        Operations(MigrationContext.configure(connection)).batch_alter_table("users") as batch,
+    ):
+        for column in ("email", "note"):
+            batch.drop_constraint(f"ck_{column}_customer", type_="check")
+
+
+@both
+def test_every_kind_of_write_uses_the_key_of_its_row(db, kms, prefix, engine, restart):
+    user, table = db.User, db.User.__table__
+    with orm.Session(engine) as session, session.begin():
+        session.add_all([user(customer_id=3, email=EVE), user(customer_id=1, email="a")])
+        session.get(user, 1).note = session.get(user, 2).note = "flushed"
+    db.run(sa.update(user).where(user.customer_id == 3).values(note="by customer"))
+    db.run(sa.update(user), [{"id": 4, "note": "by key"}, {"id": 2, "note": "by key"}])
+    db.run(sa.update(user).where(user.id == 99).values(note="no row"))
+    db.run(sa.insert(user).values([{"customer_id": 2, "email": "b"}, {"customer_id": 2, "email": "c"}]))
+    db.run(table.insert().values(customer_id=sa.bindparam("c"), email=sa.bindparam("v")), {"c": 3, "v": "d"})
+    upsert = build_insert(engine, user).values(customer_id=2, email="b")
+    db.run(upsert.on_conflict_do_update(index_elements=[blind_index(user.email)], set_={"note": "upserted"}))
+    db.run(sa.update(user).where(user.id == 6).values(customer_id=1, email="moved"))
+    gone = erase(kms, prefix, 1)
+    later = restart()
+    assert later.run(sa.select(later.User.email, later.User.note).order_by("id")) == [
+        (gone, gone),
+        (BOB, "by key"),
+        (EVE, "by customer"),
+        (gone, gone),
+        ("b", "upserted"),
+        (gone, None),
+        ("d", None),
+    ]
+
+
+@both
+def test_a_write_that_names_no_single_customer_shows_one_that_does(db):
+    user = db.User
+    for statement in (
+        sa.update(user).values(note="secret"),
+        sa.update(user).where(user.email == ADA).values(note="secret"),
+        sa.update(user).where((user.customer_id == 1) | (user.id == 2)).values(note="secret"),
+        sa.insert(user).values(note="secret"),
+        sa.insert(user).values(customer_id=sa.select(1).scalar_subquery(), note="secret"),
+        sa.insert(user).values([{"customer_id": 1, "note": "secret"}, {"customer_id": 2, "note": "secret"}]),
+        sa.select(sa.insert(user).values(customer_id=1, note="secret").returning(user.id).cte()),
+    ):
+        with pytest.raises(StatementError, match=r"update\(Model\)\.where\(Model\.customer_id == 7\)") as caught:
+            db.run(statement)
+        assert "secret" not in str(caught.value)
+    with pytest.raises(e.InvalidField, match="an integer from 0 on"):
+        db.add((-1, EVE))
+    with pytest.raises(e.KeyNotFound):
+        db.add((4, EVE))
+    assert db.run("SELECT count(*), count(note) FROM users") == [(2, 0)]
+
+
+@both
+def test_no_statement_leaves_a_value_in_the_row_of_another_customer(db, engine):
+    user = db.User
+    upsert = build_insert(engine, user).values(id=1, customer_id=2, email=EVE)
+    for statement in (
+        sa.update(user).where(user.id == 1).values(customer_id=2),
+        sa.update(user).where(user.id == 1).values(customer_id=2, note="new"),
+        sa.update(user).where(user.customer_id == 1).values(customer_id=user.customer_id + 1, email=EVE),
+        upsert.on_conflict_do_update(index_elements=["id"], set_={"email": upsert.excluded.email}),
+        upsert.on_conflict_do_update(index_elements=["id"], set_={"note": "new"}),
+        "UPDATE users SET customer_id = NULL",
+        "UPDATE users SET customer_id = -customer_id",
+        "UPDATE users SET customer_id = 11 WHERE id = 1",
+        "UPDATE users SET note = (SELECT email FROM users WHERE id = 2)",
+    ):
+        with pytest.raises(DBAPIError, match=r"(?s)ck_\w+_customer.*To move a row"):
+            db.run(statement)
+    assert db.read() == ROWS
+
+
+@both
+def test_a_relabelled_copy_does_not_decrypt(db):
+    [(cell,)] = db.run("DELETE FROM users WHERE id = 1 RETURNING email")
+    db.run("UPDATE users SET email = :cell", {"cell": bytes(cell)[:-1] + b"2"})
+    with pytest.raises(e.CiphertextRejected):
+        db.read()
+
+
+@only_postgresql
+def test_a_row_that_moves_while_it_is_written_is_refused(db, engine):
+    user = db.User
+    with engine.connect() as writer:
+
+        @sa.event.listens_for(writer, "before_cursor_execute")
+        def move(connection, cursor, statement, *_):
+            if statement.startswith("UPDATE"):
+                db.run(sa.update(user).where(user.id == 1).values(customer_id=3, email=ADA))
+
+        with pytest.raises(DBAPIError, match="ck_note_customer"):
+            writer.execute(sa.update(user).where(user.id == 1).values(note="late"))
+
+
+@both
+@pytest.mark.parametrize("as_uuid", [True, False])
+def test_a_uuid_names_the_customer_of_the_longest_value(kms, engine, as_uuid):
+    customer = uuid4() if as_uuid else str(uuid4())
+    prefix = create_keys(kms, [customer])
+    db = connect(engine, define_user(kms, prefix, kind=sa.Uuid(as_uuid=as_uuid)))
+    db.User.metadata.create_all(engine)
+    db.add((customer, longest := "a" * 65_536))
+    kms.rotate_key(f"{prefix}-{customer}")
+    assert reencrypt(engine, db.User.email, customer=customer) == Reencryption(1, 0, {})
+    assert (db.read(), db.find(longest)) == ([(customer, longest)], [1])
+
+
+@pytest.mark.parametrize("create_engine", ["mariadb"], indirect=True)
+def test_mariadb_is_refused(kms, prefix, engine):
+    db = connect(engine, define_user(kms, prefix))
+    for use in (lambda: db.User.metadata.create_all(engine), db.read, lambda: reencrypt(engine, db.User.email)):
+        with pytest.raises(InvalidRequestError, match="needs PostgreSQL or SQLite"):
+            use()
+
+
+@only_sqlite
+def test_models_that_cannot_be_checked_are_refused(kms, prefix, engine):
+    for key, index_key in (("{id}", None), ("a-{id}-{other}", None), ("a-{id}", "index-{id}")):
+        with pytest.raises(ValueError, match="customer"):
+            EncryptedString(kms, key, index_key=index_key)
+    with pytest.raises(ArgumentError, match="an array"):
+        sa.Table("t", sa.MetaData(), sa.Column("a", sa.ARRAY(EncryptedString(kms, "a-{id}", name="t.a"))))
+    with pytest.raises(ArgumentError, match="Integer or Uuid column customer_id"):
+        connect(engine, define_user(kms, prefix, kind=sa.Text)).read()
+
+
+@both
+def test_an_erased_customer_stops_nothing_and_reencrypt_frees_the_address(db, kms, prefix, engine, restart):
+    db.run(sa.update(db.User).where(db.User.id == 1).values(note="note"))
+    gone = erase(kms, prefix, 1)
+    db = restart()
+    db.add((3, EVE))
+    assert (db.find(BOB), db.find(ADA), db.read()) == ([2], [1], [(1, gone), (2, BOB), (3, EVE)])
+    for use in (str, bool, "{}".format):
+        with pytest.raises(e.KeyDeleted):
+            use(gone)
+    with pytest.raises(StatementError, match="not Unreadable"):
+        db.add((2, gone))
+    with pytest.raises(e.KeyDeleted):
+        db.add((1, "new"))
+    with pytest.raises(IntegrityError):
+        db.add((3, ADA))
+    assert reencrypt(engine, db.User.email, customer=2) == Reencryption(0, 0, {})
+    assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {}, erased=1)
+    for column in (db.User.email, db.User.note):
+        assert reencrypt(engine, column, customer=1) == Reencryption(0, 0, {}, erased=1)
+    db = restart()
+    db.add((3, ADA))
+    assert db.read() == [(1, gone), (2, BOB), (3, EVE), (3, ADA)]
+    with orm.Session(engine) as session, session.begin():
+        session.delete(session.get(db.User, 1))
+
+
+@only_sqlite
+def test_the_grace_period_clears_nothing(db, kms, prefix, engine, restart, monkeypatch):
+    monkeypatch.setattr(customers, "DISABLED_S", 0)
+    key = kms.erase_key(f"{prefix}-1")
+    db = restart()
+    assert db.read() == [(1, Unreadable(key.name, is_erased=False)), (2, BOB)]
+    result = reencrypt(engine, db.User.email)
+    assert (result.rewritten, result.remaining, result.erased) == (0, 1, 0)
+    assert "KEY_DISABLED" in result.failed[1,]
+    kms.enable_key(kms.restore_key(key))
+    assert db.read() == ROWS
+
+
+@only_sqlite
+def test_an_outage_or_a_missing_permission_is_no_erasure(engine, skipped_pauses):
+    with MemoryServer([], timeout_s=patient(15)) as server, server.admin() as admin:
+        prefix = create_keys(admin)
+        fill(engine, define_user(admin, prefix))
+        erase(admin, prefix, 1)
+        with server.client("stranger") as stranger, pytest.raises(e.PermissionDenied):
+            connect(engine, define_user(stranger, prefix)).read()
+        profile = admin.profile
+        admin.update_key(f"{prefix}-2", max_staleness=timedelta(milliseconds=1))
+        server.cut()
+        with Client(profile) as kms, skipped_pauses(), pytest.raises(e.Retryable):
+            connect(engine, define_user(kms, prefix)).read()
+
+
+@only_sqlite
+@pytest.mark.parametrize("known", [(1,), (1, 2)])
+def test_another_cluster_that_has_erased_the_same_id_is_no_erasure(db, prefix, engine, known):
+    with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as other:
+        erase(other, create_keys(other, known, prefix), 1)
+        wrong = connect(engine, user := define_user(other, prefix))
+        for use in (
+            lambda: wrong.run(sa.select(user.email).where(user.id == 1)),
+            lambda: wrong.find(ADA),
+            lambda: reencrypt(engine, user.email, customer=1),
+        ):
+            with pytest.raises((e.KeyNotFound, e.CiphertextRejected)):
+                use()
+    assert db.read() == ROWS
+
+
+@only_sqlite
+def test_a_restore_that_loses_a_key_and_an_erasure_stops_no_other_customer(engine):
+    with LosableServer() as server:
+        with server.client("operator") as kms:
+            prefix = create_keys(kms, (1, 2))
+            backup = server.back_up()
+            kms.create_key(f"{prefix}-3")
+            db = fill(engine, define_user(kms, prefix))
+            db.add((3, EVE))
+            gone = erase(kms, prefix, 1)
+            assert reencrypt(engine, db.User.email).erased == 1
+        server.lose_data()
+        server.restore(backup)
+        with server.client("operator") as kms:
+            db = connect(engine, define_user(kms, prefix))
+            assert db.run(sa.select(db.User.email).where(db.User.id < 3).order_by("id")) == [(gone,), (BOB,)]
+            with pytest.raises(e.KeyNotFound):
+                db.read()
+            db.add((1, ADA))
+            assert db.run(sa.select(db.User.email).where(db.User.email == ADA)) == [(ADA,)]
+            assert list(reencrypt(engine, db.User.email).failed) == [(3,)]
+
+
+@only_sqlite
+def test_a_listing_costs_one_call_for_each_customer_and_its_repetition_none(engine, monkeypatch):
+    monkeypatch.setattr("qkms_client.sync.leasing.REPORT_S", patient(10))
+    ids = range(20)
+    with MemoryServer([Rule(("*",), ("*",))], timeout_s=patient(15)) as server, server.admin() as admin:
+        prefix = create_keys(admin, ids)
+        db = connect(engine, define_user(admin, prefix))
+        db.User.metadata.create_all(engine)
+        db.run(sa.insert(db.User), [{"customer_id": each, "email": str(each), "note": "a"} for each in ids])
+        erase(admin, prefix, 0)
+        with server.client("lister") as kms:
+            db = connect(engine, define_user(kms, prefix))
+            for _ in range(2):
+                assert len(db.run(db.User.__table__.select())) == len(ids)
+                calls = admin.query_audit(AuditChain.CALLS, principal="*/lister")
+                assert [each.method for each in calls] == ["CryptoService/LeaseKey"] * len(ids)
+
+
+@both
+def test_reencrypt_follows_the_rotations_of_each_key(db, kms, prefix, engine, restart):
+    kms.rotate_key(f"{prefix}-2")
+    assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {})
+    kms.rotate_key(f"{prefix}-index")
+    with pytest.raises(IntegrityError):
+        db.add((3, ADA))
+    assert reencrypt(engine, db.User.email) == Reencryption(2, 0, {})
+    kms.update_key(f"{prefix}-index", min_encrypt_version=2)
+    kms.update_key(f"{prefix}-2", min_decrypt_version=2)
+    assert (restart().read(), restart().find(BOB)) == (ROWS, [2])
+
+
+@both
+@pytest.mark.parametrize("change", ["name", "index", "key"])
+def test_a_changed_model_is_refused_until_its_values_are_moved(db, kms, prefix, engine, restart, change):
+    erase(kms, prefix, 1)
+    kms.create_key(f"{prefix}-other", algorithm="HMAC_SHA256", allow_older_versions=True)
+    kms.create_key(f"{prefix}-new-2")
+    model, former = {
+        "name": ({"name": "people.email"}, {"from_name": "users.email"}),
+        "index": ({"index": "other"}, {}),
+        "key": ({"key": prefix + "-new-{customer_id}"}, {"from_key": prefix + "-{customer_id}"}),
+    }[change]
+    db = restart(**model)
+    with pytest.raises(InvalidRequestError, match="add_customer_check"):
+        db.run(sa.select(db.User.id))
+    drop_checks(engine)
+    with engine.begin() as connection, pytest.raises(ValueError, match="in 2 of its rows"):
+        add_customer_check(connection, db.User.email)
+    assert reencrypt(engine, db.User.email, **former) == Reencryption(2, 0, {}, erased=1)
+    with engine.begin() as connection:
+        for column in (db.User.email, db.User.note) * 2:
+            add_customer_check(connection, column)
+    [(_, gone), kept] = db.read()
+    assert (gone.is_erased, kept, db.find(BOB)) == (True, (2, BOB), [2])
+
+
+@only_sqlite
+def test_reencrypt_moves_no_value_to_another_customer(db, engine):
+    drop_checks(engine)
+    db.run("UPDATE users SET customer_id = 3 WHERE id = 1")
+    result = reencrypt(engine, db.User.email, from_plaintext=True)
+    assert (result.rewritten, list(result.failed)) == (0, [(1,)])
+    with pytest.raises(ValueError, match="no value moves to another customer"):
+        reencrypt(engine, db.User.email, from_key="other-{id}")
+
+
+@both
+def test_alembic_creates_the_check_and_batch_mode_keeps_it(kms, prefix, engine):
+    db = connect(engine, define_user(kms, prefix))
+    with engine.begin() as connection:
+        context = MigrationContext.configure(connection)
+        upgrade = produce_migrations(context, db.User.metadata).upgrade_ops
+        code = render_python_code(upgrade, render_item=render_item, migration_context=context)
+        exec(f"if True:\n    {code}", {"sa": sa, "op": Operations(context), "Ciphertext": Ciphertext})  # noqa: S102
+        with Operations(context).batch_alter_table("users") as batch:
+            batch.alter_column("customer_id", nullable=False)
+    db.add(*ROWS)
+    with pytest.raises(DBAPIError, match="ck_email_customer"):
+        db.run("UPDATE users SET customer_id = 3")
+
+
+@both
+def test_the_guides_migration_moves_a_column_from_one_key(engine, tmp_path, monkeypatch):
+    with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as kms:
+        create_keys(kms, (), "users")
+        kms.create_key("users")
+        former = load_guide("columns.md", kms, tmp_path, "customer-{customer_id}", "users")["Contact"]
+        fill(engine, former)
+        guide = load_guide("columns.md", kms, tmp_path)
+        monkeypatch.setitem(sys.modules, "models", SimpleNamespace(**guide))
+        upgrade = run_path(str(EXAMPLES / "migrations/key_for_each_customer.py"))["upgrade"]
+        for _ in range(2):
+            with engine.connect() as connection:
+                context = MigrationContext.configure(connection, opts={"transactional_ddl": True})
+                with Operations.context(context), context.begin_transaction():
+                    upgrade()
+        for key in ("users", "customer-1"):
+            kms.erase_key(key)
+        with server.client("shop") as restarted, orm.Session(engine) as session:
+            assert load_guide("columns.md", restarted, tmp_path)["list_emails"](session) == [BOB]
+        with pytest.raises(IntegrityError):
+            connect(engine, guide["Contact"]).add((2, ADA))
+
+
+@both
+def test_the_example_goes_from_sign_up_to_erasure_with_its_setup_file(engine, monkeypatch):
+    def start(kms):
+        monkeypatch.setattr(Client, "from_profile", lambda: kms)
+        return SimpleNamespace(**run_path(str(EXAMPLES / "customers/service.py")))
+
+    with (
+        MemoryServer(setup=EXAMPLES / "customers/setup.toml", timeout_s=patient(15)) as server,
+        server.client("accounts") as kms,
+        server.client("eraser") as eraser,
+    ):
+        service, job = start(kms), start(eraser)
+        service.Base.metadata.create_all(engine)
+        ada, bob = (service.sign_up(engine, email) for email in (ADA, BOB))
+        with pytest.raises(e.PermissionDenied):
+            service.erase(ada)
+        job.erase(ada)
+        assert job.clear_erased(engine) == 0
+        server.advance(timedelta(days=2))
+        assert job.clear_erased(engine) == 1
+        service.sign_up(engine, ADA)
+        with orm.Session(engine) as session:
+            assert sorted(service.list_emails(session)) == [ADA, BOB]
+            assert service.find(session, BOB).id == bob
+            assert service.find(session, ADA).id != ada
+
+
+async def test_an_async_session_writes_and_lists(kms, prefix):
+    user = define_user(kms, prefix)
+    engine = create_async_engine("sqlite+aiosqlite://")
+    try:
+        async with engine.begin() as connection, AsyncSession(connection) as session:
+            await connection.run_sync(user.metadata.create_all)
+            session.add_all(user(customer_id=customer, email=email) for customer, email in ROWS)
+            (await session.scalar(sa.select(user).where(user.email == BOB))).email = EVE
+            assert set(await session.scalars(sa.select(user.email))) == {ADA, EVE}
+    finally:
+        await engine.dispose()
+
+
+def test_the_type_and_an_unreadable_value_can_be_pickled():
+    kind = EncryptedString(Client.from_profile, "customer-{id}", name="t.a")
+    assert pickle.loads(pickle.dumps(kind))._cells.of(7).key == "keys/customer-7"  # noqa: S301
+    assert pickle.loads(pickle.dumps(gone := Unreadable("keys/a", True))) == gone  # noqa: S301
+
+
+@only_postgresql
+def test_row_level_security_hides_no_duplicate_and_no_erased_row(db, kms, prefix, engine):
+    role = engine.url.database
+    db.run(f"CREATE ROLE {role} LOGIN; GRANT ALL ON users, users_id_seq TO {role}")
+    db.run("ALTER TABLE users ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON users USING (customer_id = 2)")
+    limited = sa.create_engine(engine.url.set(username=role), poolclass=sa.NullPool)
+    own = connect(limited, db.User)
+    own.run(sa.update(db.User).where(db.User.id == 1).values(email=EVE))
+    assert own.read() == [(2, BOB)]
+    for _ in range(2):
+        with pytest.raises(IntegrityError):
+            own.add((2, ADA))
+        kms.rotate_key(f"{prefix}-index")
+    with pytest.raises(DBAPIError, match="BYPASSRLS"):
+        reencrypt(limited, db.User.email)
+    assert db.read() == ROWS
+
+
+@both
+def test_a_view_is_refused(db, restart):
+    db.run("CREATE VIEW people AS SELECT * FROM users")
+    with pytest.raises(InvalidRequestError, match="In place of a view"):
+        restart(table="people", name="users.email").read()
+
+
+@only_postgresql
+def test_a_check_that_is_not_valid_is_refused(db, engine):
+    [(check,)] = db.run("SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conname = 'ck_note_customer'")
+    with engine.begin() as connection:
+        connection.exec_driver_sql(f"ALTER TABLE users DROP CONSTRAINT ck_note_customer, ADD {check} NOT VALID")
+    with pytest.raises(InvalidRequestError, match="no valid check"):
+        connect(sa.create_engine(engine.url, poolclass=sa.NullPool), db.User).read()
+
+
+@only_postgresql
+def test_partitions_have_the_check_behind_pgbouncer(kms, prefix, engine):
+    db = connect(engine, define_user(kms, prefix))
+    db.run(
+        "CREATE TABLE users (id serial, customer_id int, email bytea, note bytea) PARTITION BY LIST (customer_id)"
+    )
+    db.run("CREATE TABLE first PARTITION OF users FOR VALUES IN (1)")
+    with run_pgbouncer(engine.url) as url:
+        pooled = sa.create_engine(url, poolclass=sa.NullPool, connect_args={"prepare_threshold": None})
+        with pooled.begin() as connection:
+            for column in (db.User.email, db.User.note):
+                add_customer_check(connection, column)
+        db = connect(pooled, db.User)
+        db.run("CREATE TABLE rest PARTITION OF users DEFAULT")
+        kms.rotate_key(f"{prefix}-index")
+        db.add(*ROWS)
+        for statement in ("UPDATE users SET customer_id = 2", "UPDATE rest SET customer_id = 3"):
+            with pytest.raises(IntegrityError, match="ck_email_customer"):
+                db.run(statement)
+        erase(kms, prefix, 1)
+        assert reencrypt(pooled, db.User.email) == Reencryption(1, 0, {}, erased=1)
+        assert [len(db.find(email)) for email in (ADA, BOB)] == [0, 1]
+
+
+RECORDED = {
+    1: (
+        (
+            "b113435c1000000001b93c819f96d32201fc00eb09466839bacacf49a950e7890100000001dc8adefdd9a278062cae271f87"
+            "d690004cabad403570a0333b5677152ad9cd4619bc49452ada52370e6dcc82dc7b1540273af12c4726ed957902ec43a77a68"
+            "616bf9dc01b358647d77eaa7fb7746dd3658f705dab0eca2403165643537633332356432612f37"
+        ),
+        (
+            "01000000015b20fc4a777e85fc7dc55e8c10b50d3d25a53f481be2bda9e749223447675b06d9901db9b1c460eb5c6cdd1039"
+            "326a3018b78e95714787308145702321c30ed1c5244b8dab24e390dd80d557403165643537636565653030332f37"
+        ),
+    ),
+    2: (
+        (
+            "01000000008bbdd3193e1ebffba71267903d19af803fb277d4b018bfb47a547b591591fca949cc08184560b4031370cb70fc"
+            "5db9e3b9bcbd4e252967680b193d5cbb029635a12756ea6270ee07403165643537633332356432612f37"
+        ),
+        None,
+    ),
+}
+"""By id: the address and the note of customer 7, as 0.14.0 stores them, and a row that it has cleared."""
+
+
+def import_keys(kms):
+    for name, options in (("index", {"algorithm": "HMAC_SHA256", "allow_older_versions": True}), ("7", {})):
+        key = kms.create_key(f"fixed-{name}", skip_initial_version=True, **options)
+        version = kms.import_version(key, sha256(name.encode()).digest())
+        kms.validate_version(version)
+        kms.activate_version(version)
+
+
+@both
+def test_recorded_cells_have_the_documented_format_and_stay_readable(engine):
+    cell = bytes.fromhex(RECORDED[1][0])
+    marks = (b"\0\x0bkeys/fixed-\0\0", b"\0\x0busers.email\0\x10keys/fixed-index")
+    ending = f"@{''.join(sha256(each).hexdigest()[:6] for each in marks)}/7".encode()
+    with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as kms:
+        import_keys(kms)
+        options = {"context": {"use": "columns"}, "aad": b"\0\x0busers.email" + cell[:32]}
+        assert kms.decrypt("fixed-7", cell[32:].removesuffix(ending), **options).plaintext == ADA.encode()
+        db = connect(engine, define_user(kms, "fixed"))
+        db.User.metadata.create_all(engine)
+        for number, cells in RECORDED.items():
+            email, note = (each and bytes.fromhex(each) for each in cells)
+            db.run(
+                "INSERT INTO users VALUES (:id, 7, :email, :note)", {"id": number, "email": email, "note": note}
+            )
+        rows = db.run(sa.select(db.User.email, db.User.note).order_by("id"))
+        assert rows == [(ADA, "note"), (Unreadable("keys/fixed-7", is_erased=True), None)]
+        assert db.find(ADA) == [1]
