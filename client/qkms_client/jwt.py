@@ -11,6 +11,7 @@ from qkms_client.key_objects import PrivateKey, load_private_key
 from qkms_client.sync.client import Client
 from qkms_client.types import Key
 from qkms_client.types.arguments import checked_calls
+from qkms_client.types.jwk import TOKEN_ALGORITHMS
 from qkms_client.types.names import key_name
 
 try:
@@ -21,14 +22,11 @@ except ModuleNotFoundError as error:
 __all__ = ["JwtSigner"]
 
 _ALGORITHMS = {
-    "ECDSA_P256_SHA256": ("ES256",),
-    "ECDSA_P384_SHA384": ("ES384",),
-    "ECDSA_P521_SHA512": ("ES512",),
-    "ED25519": ("EdDSA",),
-    **{f"RSA_{bits}_PSS_SHA256": ("PS256",) for bits in (3072, 4096)},
-    **{f"RSA_{bits}": ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512") for bits in (2048, 3072, 4096)},
+    name: [alg for alg in algs if alg != "Ed25519"]
+    for name, algs in TOKEN_ALGORITHMS.items()
+    if "ML_DSA" not in name
 }
-"""The values of `alg` for each algorithm of a key; the first is the default."""
+"""The values of `alg` that PyJWT knows, for each algorithm of a key; the first is the default."""
 
 
 @checked_calls
@@ -41,7 +39,7 @@ class JwtSigner:
 
     def __init__(self, kms: Client, key: str | Key, *, algorithm: str | None = None) -> None:
         """`algorithm`: the `alg` of the tokens; by default that of the key, and RS256 for `RSA_2048` and the like.
-        Calls nothing yet.
+        If you choose another, give it to `get_jwks` too. Calls nothing yet.
         """
         self._kms = kms
         self._name = key_name(key)
@@ -85,7 +83,7 @@ class JwtSigner:
         return key
 
     def _choose_algorithm(self, key: PrivateKey) -> str:
-        possible = _ALGORITHMS.get(key.algorithm, ())
+        possible = _ALGORITHMS.get(key.algorithm, [])
         if possible and self._algorithm in (None, *possible):
             return self._algorithm or possible[0]
         wanted = self._algorithm or "tokens"

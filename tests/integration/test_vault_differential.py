@@ -44,6 +44,21 @@ async def test_every_difference_from_vault_is_documented(vault, subject, tmp_pat
             assert not unsent, f"no request to {declared.name} had these fields"
 
 
+async def test_responses_outside_the_transit_engine_have_the_members_of_vaults(vault, tmp_path):
+    async with frontend_node(tmp_path) as node, httpx.AsyncClient(**vault) as client:
+        run = Run(client, node, (), SEED, SCALE)
+        for method, path in (
+            ("GET", "sys/mounts/transit/tune"),
+            ("POST", "sys/tools/random"),
+            ("POST", "auth/token/create"),
+        ):
+            theirs, ours = await run.ask_vault(method, path), await run.ask_node(method, path)
+            assert ours.content.keys() - set(ours.data or ()) == theirs.content.keys() - set(theirs.data or ()), (
+                path
+            )
+            assert ours.content["mount_type"] == theirs.content["mount_type"], path
+
+
 def test_every_path_and_field_in_vaults_openapi_is_declared(vault):
     with httpx.Client(**vault) as client:
         document = client.get("sys/internal/specs/openapi").json()

@@ -58,7 +58,7 @@ TABLES = {
     "qkms_node.keys.schemes.data.AEADS": (SYMMETRIC, data.AEADS, set()),
     "qkms_node.keys.certificate_requests.HASHES": (SIGNATURES, certificate_requests.HASHES, ML_DSA | SLH_DSA),
     "qkms_client.jwt._ALGORITHMS": (SIGNATURES, jwt._ALGORITHMS, ML_DSA | SLH_DSA),
-    "qkms_client.types.jwk._USES": (WITH_PUBLIC_KEY, jwk._USES, SLH_DSA | KEMS),
+    "qkms_client.types.jwk._FORMS": (WITH_PUBLIC_KEY, jwk._FORMS, SLH_DSA | KEMS),
 }
 """For each table: the algorithms that concern it, those that it has, and those that it leaves out on purpose."""
 

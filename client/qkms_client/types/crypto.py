@@ -85,11 +85,14 @@ class PublicKey:
         """The `kid` of this version in tokens: `releases/3` for version 3 of the key `releases`."""
         return self.name.removeprefix("keys/").replace("/versions/", "/")
 
-    def jwk(self) -> dict[str, str]:
-        """The public key as a JSON Web Key with its `kid`. Raises ValueError if the algorithm has none."""
+    def jwk(self, algorithm: str | None = None) -> dict[str, str]:
+        """The public key as a JSON Web Key with its `kid`, and with `algorithm` as its `alg` if that is given.
+
+        Raises ValueError if the key has no such JWK.
+        """
         from qkms_client.types.jwk import to_jwk  # loads the library's key types
 
-        return to_jwk(self.algorithm, self.public_key, self.kid)
+        return to_jwk(self.algorithm, self.public_key, self.kid, algorithm)
 
     def pem(self) -> str:
         """The public key in PEM (RFC 7468). Raises ValueError for a raw key, which has no PEM form."""

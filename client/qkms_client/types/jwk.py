@@ -2,6 +2,9 @@
 
 RSA and elliptic curves follow RFC 7518, Ed25519 RFC 8037, ML-DSA RFC 9964. SLH-DSA, ML-KEM and X25519MLKEM768
 have no standard form.
+
+Every JWK has `alg` and `use`, because jwx and Keycloak skip a key without them. Some keys fit several values of
+`alg`, so their JWK has that of `JwtSigner`'s tokens unless the caller chooses another.
 """
 
 import base64
@@ -16,34 +19,44 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 from qkms.crypto.unreadable import UNREADABLE
 from qkms_client.errors import AnswerNotUnderstood
 
-_USES = {
-    "ECDSA_P256_SHA256": {"use": "sig", "alg": "ES256", "kty": "EC", "crv": "P-256"},
-    "ECDSA_P384_SHA384": {"use": "sig", "alg": "ES384", "kty": "EC", "crv": "P-384"},
-    "ECDSA_P521_SHA512": {"use": "sig", "alg": "ES512", "kty": "EC", "crv": "P-521"},
-    # Without use and alg: these keys sign and encrypt, with the hash and padding of the request.
-    **{f"RSA_{bits}": {"kty": "RSA"} for bits in (2048, 3072, 4096)},
-    "RSA_3072_PSS_SHA256": {"use": "sig", "alg": "PS256", "kty": "RSA"},
-    "RSA_4096_PSS_SHA256": {"use": "sig", "alg": "PS256", "kty": "RSA"},
-    "RSA_3072_OAEP_SHA256": {"use": "enc", "alg": "RSA-OAEP-256", "kty": "RSA"},
-    "RSA_4096_OAEP_SHA256": {"use": "enc", "alg": "RSA-OAEP-256", "kty": "RSA"},
-    # Without alg: it must match the token's, which is either EdDSA (RFC 8037) or Ed25519 (RFC 9864).
-    "ED25519": {"use": "sig", "kty": "OKP", "crv": "Ed25519"},
-    "ML_DSA_44": {"use": "sig", "alg": "ML-DSA-44", "kty": "AKP"},
-    "ML_DSA_65": {"use": "sig", "alg": "ML-DSA-65", "kty": "AKP"},
-    "ML_DSA_87": {"use": "sig", "alg": "ML-DSA-87", "kty": "AKP"},
+_ENCRYPTS = "RSA-OAEP-256"
+_ANY_RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", _ENCRYPTS)
+_FORMS: dict[str, tuple[dict[str, str], tuple[str, ...]]] = {
+    "ECDSA_P256_SHA256": ({"kty": "EC", "crv": "P-256"}, ("ES256",)),
+    "ECDSA_P384_SHA384": ({"kty": "EC", "crv": "P-384"}, ("ES384",)),
+    "ECDSA_P521_SHA512": ({"kty": "EC", "crv": "P-521"}, ("ES512",)),
+    **{f"RSA_{bits}": ({"kty": "RSA"}, _ANY_RSA) for bits in (2048, 3072, 4096)},
+    **{f"RSA_{bits}_PSS_SHA256": ({"kty": "RSA"}, ("PS256",)) for bits in (3072, 4096)},
+    **{f"RSA_{bits}_OAEP_SHA256": ({"kty": "RSA"}, (_ENCRYPTS,)) for bits in (3072, 4096)},
+    "ED25519": ({"kty": "OKP", "crv": "Ed25519"}, ("EdDSA", "Ed25519")),  # RFC 8037, RFC 9864
+    **{f"ML_DSA_{size}": ({"kty": "AKP"}, (f"ML-DSA-{size}",)) for size in (44, 65, 87)},
 }
-TOKEN_ALGORITHMS = frozenset(name for name, fields in _USES.items() if fields.get("use") != "enc")
-"""The algorithms whose signatures are verified with a JWK."""
+"""For each algorithm of a key, the fixed members of its JWK, and the values of `alg`; the first is the default."""
+TOKEN_ALGORITHMS = {
+    name: signing for name, (_, algs) in _FORMS.items() if (signing := [alg for alg in algs if alg != _ENCRYPTS])
+}
+"""The algorithms whose signatures are verified with a JWK, each with the values of `alg` for its tokens."""
 
 
-def to_jwk(algorithm: str, spki: bytes, kid: str) -> dict[str, str]:
+def to_jwk(algorithm: str, spki: bytes, kid: str, alg: str | None = None) -> dict[str, str]:
     """Converts a public key (SubjectPublicKeyInfo in DER) to a JWK.
 
-    Raises ValueError if the algorithm has no JWK form, AnswerNotUnderstood for an unusable key.
+    Raises ValueError if the algorithm has no JWK form or does not fit `alg`, AnswerNotUnderstood for an unusable
+    key.
     """
-    if algorithm not in _USES:
-        raise ValueError(f"{algorithm} has no JWK form; these algorithms have one: {', '.join(_USES)}")
-    return {"kid": kid, **_USES[algorithm], **_numbers(spki)}
+    if algorithm not in _FORMS:
+        raise ValueError(f"{algorithm} has no JWK form; these algorithms have one: {', '.join(_FORMS)}")
+    members, possible = _FORMS[algorithm]
+    if alg is None:
+        alg = possible[0]
+    elif alg not in possible:
+        raise ValueError(f"a key of {algorithm} cannot have the alg {alg!r}; choose from {', '.join(possible)}")
+    return {"kid": kid, "use": "enc" if alg == _ENCRYPTS else "sig", "alg": alg, **members, **_numbers(spki)}
+
+
+def fits(algorithm: str, alg: str | None) -> bool:
+    """Whether the JWK of a key of this algorithm can have `alg`."""
+    return algorithm in _FORMS and alg in _FORMS[algorithm][1]
 
 
 def load_public_key(spki: bytes) -> PublicKeyTypes:

@@ -6,7 +6,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import httpx
@@ -72,6 +72,7 @@ class Reply:
     data: dict | None
     errors: list
     warnings: list
+    content: dict = field(default_factory=dict, repr=False)
 
     @property
     def ok(self):
@@ -234,9 +235,8 @@ async def _ask(client, method, url, body):
         method, url, json=body if is_write else None, params=None if is_write else body
     )
     content = response.json() if response.content else {}
-    return Reply(
-        response.status_code, content.get("data"), content.get("errors") or [], content.get("warnings") or []
-    )
+    errors, warnings = content.get("errors") or [], content.get("warnings") or []
+    return Reply(response.status_code, content.get("data"), errors, warnings, content)
 
 
 def _select(value, server):
@@ -260,6 +260,11 @@ def _compare_replies(vault, node, varying, declarations):
         return f"status {vault.status} became {node.status}"
     if vault.errors and not node.errors:
         return "errors are missing"
+    if vault.ok and (names := vault.content.keys() ^ node.content.keys()):
+        return f"only one response has {sorted(names)}"
+    # Vault leaves it empty if a batch has chosen its own status.
+    if vault.ok and vault.content.get("mount_type") not in ("", node.content.get("mount_type")):
+        return "mount_type differs"
     declared = {name for each in declarations[:1] for name in (*each.honoured, *each.refused)}
     if vault.ok and _list_unrecognized(vault) - declared != _list_unrecognized(node):
         return "other fields are reported as unrecognized"

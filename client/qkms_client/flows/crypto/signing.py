@@ -215,9 +215,15 @@ Jwks = dict[str, list[dict[str, str]]]
 
 
 def get_jwks(
-    shared: SharedState, keys: Iterable[str | Key], consistency: Consistency | None, timeout: float | None
+    shared: SharedState,
+    keys: Iterable[str | Key],
+    alg: str | None,
+    consistency: Consistency | None,
+    timeout: float | None,
 ) -> Flow[Jwks]:
     """GetPublicKey for each published version, within one deadline. Omits versions that cannot be used."""
+    from qkms_client.types.jwk import fits  # loads the library's key types
+
     start = now = (yield Pause(0)).time
     budget = shared.timeout if timeout is None else timeout
     found = []
@@ -231,10 +237,15 @@ def get_jwks(
                 continue
             if isinstance(public, e.QkmsError):
                 raise public
-            # RSA_2048 and its kind also encrypt, but their next version could not decrypt yet.
-            found.append(public.jwk() | ({"use": "sig"} if public.version == published.next_version else {}))
+            found.append((public, public.version == published.next_version))
         now = (yield Pause(0)).time
-    return {"keys": found}
+    is_known = any(fits(public.algorithm, alg) for public, _ in found)
+    jwks = [
+        (public.jwk(None if is_known and not fits(public.algorithm, alg) else alg), is_next)
+        for public, is_next in found
+    ]
+    # RSA_2048 and its kind also encrypt, but their next version could not decrypt yet.
+    return {"keys": [jwk for jwk, is_next in jwks if jwk["use"] == "sig" or not is_next]}
 
 
 def _list_published(

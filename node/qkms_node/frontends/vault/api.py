@@ -139,7 +139,7 @@ class VaultApi:
         for route, parameters in readings[call.mount]:
             if method in route.methods:
                 call.body = route.admit(_read_fields(call.http), parameters, call.warnings)
-                return responses.respond(await route.serve(call), call.warnings)
+                return responses.respond(await route.serve(call), route.mount_type, call.warnings)
         return responses.encode_errors(405, f"unsupported operation: {method} {path[:300]}")
 
 

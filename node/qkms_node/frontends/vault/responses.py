@@ -40,8 +40,8 @@ class Envelope:
     is_flat: bool = False
 
 
-def respond(result: Envelope, warnings: Sequence[str] = ()) -> Response:
-    """The response to a request that succeeded, wholly or in part."""
+def respond(result: Envelope, mount_type: str, warnings: Sequence[str]) -> Response:
+    """The response to a request that succeeded, wholly or in part. Some clients require every member."""
     if result.status == 404 and result.data is None:
         return encode_errors(404)
     if result.data is None and result.auth is None and not result.warnings:
@@ -56,6 +56,7 @@ def respond(result: Envelope, warnings: Sequence[str] = ()) -> Response:
         "wrap_info": None,
         "warnings": warned or None,
         "auth": result.auth,
+        "mount_type": mount_type,
     }
     return encode_json((result.data or {}) | envelope if result.is_flat else envelope, result.status)
 

@@ -23,6 +23,8 @@ MOUNT = "MOUNT/"
 """Begins the paths that every mount has."""
 NAME = "{name}"
 
+_MOUNT_TYPES = {MOUNT: "transit", "auth/token/": "token", "sys/": "system"}
+"""What Vault names as the `mount_type` of the paths that begin so. For a login, it names none."""
 _PARAMETER = re.compile(r"\{(\w+)(\+?)\}")
 
 
@@ -87,6 +89,7 @@ class Route:
         self.methods = methods
         self.path = path
         self.serve = serve
+        self.mount_type = next((name for start, name in _MOUNT_TYPES.items() if path.startswith(start)), "")
         self.declared = Declaration(f"{methods[0]} {path}", tuple(honoured.split()), refused or {}, notes or {})
         self._honoured = frozenset(self.declared.honoured)
         optional = path.replace("[", "(?:").replace("]", ")?")

@@ -52,8 +52,8 @@ def serve_jwks(kms, key):
 
 
 def verify(kms, key, token, algorithm):
-    jwk = jwt.PyJWKSet.from_dict(kms.get_jwks(key))[jwt.get_unverified_header(token)["kid"]]
-    return jwt.decode(token, jwt.Key.load(jwk.key, algorithm))
+    jwk = jwt.PyJWKSet.from_dict(kms.get_jwks(key, algorithm=algorithm))[jwt.get_unverified_header(token)["kid"]]
+    return jwt.decode(token, jwk, algorithms=[jwk.algorithm_name])
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,10 @@ def verify(kms, key, token, algorithm):
 def test_tokens_verify_with_the_published_keys(kms, algorithm, names):
     name = create_key(kms, algorithm)
     key = load_private_key(kms, name)
-    assert verify(kms, name, JwtSigner(kms, name).encode(CLAIMS), names.split()[0]) == CLAIMS
+    token = JwtSigner(kms, name).encode(CLAIMS)
+    assert verify(kms, name, token, None) == CLAIMS
+    [jwk] = kms.get_jwks(name)["keys"]
+    assert (jwk["use"], jwk["alg"]) == ("sig", jwt.get_unverified_header(token)["alg"])
     for alg in names.split():
         assert (
             verify(kms, name, jwt.encode(CLAIMS, jwt.Key.load(key, alg), headers={"kid": key.kid}), alg) == CLAIMS

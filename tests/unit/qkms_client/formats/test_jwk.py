@@ -40,11 +40,11 @@ ML_DSA = {
     "ML-DSA-87": mldsa.MLDSA87PublicKey,
 }
 SIGNING = {
-    "ED25519": {"kty": "OKP", "crv": "Ed25519", "use": "sig"},
+    "ED25519": {"kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA"},
     "ECDSA_P256_SHA256": {"kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256"},
     "ECDSA_P384_SHA384": {"kty": "EC", "crv": "P-384", "use": "sig", "alg": "ES384"},
     "ECDSA_P521_SHA512": {"kty": "EC", "crv": "P-521", "use": "sig", "alg": "ES512"},
-    "RSA_2048": {"kty": "RSA"},
+    "RSA_2048": {"kty": "RSA", "use": "sig", "alg": "RS256"},
     "RSA_3072_PSS_SHA256": {"kty": "RSA", "use": "sig", "alg": "PS256"},
     "ML_DSA_65": {"kty": "AKP", "use": "sig", "alg": "ML-DSA-65"},
 }
@@ -130,6 +130,15 @@ async def test_the_set_has_exactly_the_versions_that_may_verify(kms: Sdk, owner:
     assert [jwk["kid"] for jwk in published["keys"]] == [f"{one}/5"]
 
 
+def test_a_chosen_alg_applies_to_the_keys_that_fit_it(owner: Client) -> None:
+    keys = [made(owner, "RSA_2048"), made(owner, "ED25519")]
+    for alg, expected in (("PS384", ["PS384", "EdDSA"]), ("Ed25519", ["RS256", "Ed25519"])):
+        assert [jwk["alg"] for jwk in owner.get_jwks(keys, algorithm=alg)["keys"]] == expected
+    assert owner.get_public_key(keys[0]).jwk("RSA-OAEP-256")["use"] == "enc"
+    with pytest.raises(ValueError, match="RSA_2048 cannot have the alg 'ES256'; choose from RS256"):
+        owner.get_jwks(keys, algorithm="ES256")
+
+
 async def test_keys_without_a_jwk_form_are_named(kms: Sdk, owner: Client) -> None:
     with pytest.raises(ValueError, match="ML_KEM_768 has no JWK form; these algorithms have one: ECDSA"):
         await kms("get_jwks", made(owner, "ML_KEM_768"))
@@ -151,6 +160,9 @@ def test_the_command_line_prints_sets_and_single_keys(server: MemoryServer, owne
     assert json.loads(published.stdout) == owner.get_jwks([one, other])
     assert len(json.loads(published.stdout)["keys"]) == 3
     assert json.loads(qkms("public-key", one, "--version", "1", "--jwk").stdout)["kid"] == f"{one}/1"
+    for arguments in (("jwks", one), ("public-key", one, "--jwk")):
+        assert '"alg": "Ed25519"' in qkms(*arguments, "--algorithm", "Ed25519").stdout
+    assert qkms("public-key", one, "--algorithm", "Ed25519").exit_code == failure.USAGE
     kem = made(owner, Algorithm.ML_KEM_768)
     for arguments in (("jwks", kem), ("public-key", kem, "--jwk"), ("public-key", one, "--jwk", "--raw")):
         refused = qkms(*arguments)

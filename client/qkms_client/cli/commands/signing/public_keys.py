@@ -13,6 +13,12 @@ from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
 from qkms_client.types import PublicKeyFormat
 
+_algorithm = click.option(
+    "--algorithm",
+    metavar="ALG",
+    help="The alg of the JWK, as in your tokens. Default: RS256 for RSA_2048 and the like.",
+)
+
 
 @click.command("public-key")
 @click.argument("key")
@@ -21,6 +27,7 @@ from qkms_client.types import PublicKeyFormat
     "--raw", is_flag=True, help="Binary: SubjectPublicKeyInfo in DER; for X25519MLKEM768, both keys concatenated."
 )
 @click.option("--jwk", is_flag=True, help="Print a JSON Web Key. Its kid identifies this version in tokens.")
+@_algorithm
 @options.output_file
 @options.consistency
 @options.common
@@ -30,6 +37,7 @@ def public_key(
     version: int | None,
     raw: bool,
     jwk: bool,
+    algorithm: str | None,
     target: str,
     consistency: Consistency | None,
 ) -> None:
@@ -44,11 +52,13 @@ def public_key(
     """
     if raw and jwk:
         raise click.UsageError("give --raw or --jwk, not both")
+    if algorithm is not None and not jwk:
+        raise click.UsageError("--algorithm sets the alg of a JWK; add --jwk")
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target, may_be_text=not raw or settings.json)
         found = client.get_public_key(key, version=version, consistency=consistency)
         if jwk:
-            out.write(_json(found.jwk))
+            out.write(_json(lambda: found.jwk(algorithm)))
             return
         has_pem = found.format is PublicKeyFormat.SPKI_DER
         if not raw and not has_pem and (target != STREAM or not settings.json):
@@ -63,10 +73,13 @@ def public_key(
 
 @click.command()
 @click.argument("keys", metavar="KEY...", nargs=-1, required=True)
+@_algorithm
 @options.output_file
 @options.consistency
 @options.common
-def jwks(settings: Settings, keys: tuple[str, ...], target: str, consistency: Consistency | None) -> None:
+def jwks(
+    settings: Settings, keys: tuple[str, ...], algorithm: str | None, target: str, consistency: Consistency | None
+) -> None:
     """Export public keys as a JSON Web Key Set to publish.
 
     The set has every version that may still verify, and the next one once it is validated, with a kid such as
@@ -80,7 +93,7 @@ def jwks(settings: Settings, keys: tuple[str, ...], target: str, consistency: Co
     """
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target, may_be_text=True)
-        out.write(_json(lambda: client.get_jwks(keys, consistency=consistency)))
+        out.write(_json(lambda: client.get_jwks(keys, algorithm=algorithm, consistency=consistency)))
 
 
 def _json(made: Callable[[], object]) -> bytes:
