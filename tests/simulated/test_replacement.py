@@ -183,3 +183,18 @@ async def test_the_successor_confirms_a_version_that_the_old_voter_has_not(sim):
     staged = await sim.operator.stage_version("payments")
     await replace(sim, old, "node-3")
     assert (await sim.operator.validate_version(staged)).version == 2
+
+
+@simulated(policy="pqc_only")
+async def test_a_member_needs_two_addresses_of_its_own_that_others_can_dial(sim):
+    for raft, rpc, problem in (
+        ("0.0.0.0:9101", "node-4:9201", "an address to listen on"),
+        ("node-4:9101", "[0::0]:9201", "an address to listen on"),
+        ("10.0.0.300:9101", "node-4:9201", "neither an IP address nor a host name"),
+        ("node-4:9101", "NODE-4:9101", "both have the address"),
+        ("node-1:9201", "node-4:9201", "raft_address node-1:9201 is that of node-1"),
+        ("node-4:9101", "Node-1.:9101", "is that of node-1"),
+    ):
+        with pytest.raises((errors.InvalidField, errors.MemberExists), match=problem):
+            await sim.operator.add_member("node-4", raft, rpc)
+    assert "node-4" not in [each.id for each in await sim.operator.list_members()]

@@ -2,7 +2,7 @@
 
 import errno
 import stat
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -19,6 +19,7 @@ from qkms_client.errors import FileRejected
 from qkms_client.types.files import FileRecipient, SealedFile
 
 File = str | Path | BinaryIO
+Source = File | Iterable[bytes] | AsyncIterable[bytes]
 
 
 def ignore_progress(_: int) -> None:
@@ -26,7 +27,7 @@ def ignore_progress(_: int) -> None:
 
 
 def encrypt_file(
-    source: File, target: File, file_key: bytes, stanzas: Sequence[Stanza], armor: bool, done: Progress
+    source: Source, target: File, file_key: bytes, stanzas: Sequence[Stanza], armor: bool, done: Progress
 ) -> None:
     """Encrypts `source`. Raises OSError."""
     with _open_source(source) as plain, _open_target(target) as stream, _encode(stream, armor) as write:
@@ -34,7 +35,7 @@ def encrypt_file(
         encrypt_payload(plain, write, file_key, done)
 
 
-def inspect_file(source: File) -> SealedFile:
+def inspect_file(source: Source) -> SealedFile:
     """Reads only the header. Raises OSError, FileRejected."""
     with _open_source(source) as stream:
         header, _ = read_header(stream)
@@ -49,7 +50,7 @@ class EncryptedFile:
     `in_place`: a rewrap will replace the file that the path `source` leads to.
     """
 
-    def __init__(self, source: File, *, in_place: bool = False) -> None:
+    def __init__(self, source: Source, *, in_place: bool = False) -> None:
         path = _resolve_regular_file(source) if in_place else None
         with ExitStack() as stack:
             stream = stack.enter_context(_open_source(path or source))
@@ -86,7 +87,9 @@ class EncryptedFile:
         with _open_target(target) as plain:
             decrypt_payload(self._payload, plain.write, file_key, done)
 
-    def rewrite(self, target: File, file_key: bytes, replaced: Mapping[int, Stanza], done: Progress) -> None:
+    def rewrite(
+        self, target: File | None, file_key: bytes, replaced: Mapping[int, Stanza], done: Progress
+    ) -> None:
         """Writes the file with other stanzas at these indexes, and the same payload. Raises as `decrypt` does.
 
         In place, the file keeps its time of modification, so that a job that keeps the latest backups keeps the
@@ -95,6 +98,7 @@ class EncryptedFile:
         self._header.verify(file_key)
         stanzas = [replaced.get(index, stanza) for index, stanza in enumerate(self._header.stanzas)]
         if (original := self._original) is None:
+            assert target is not None
             with _open_target(target) as stream:
                 self._copy(stream, stanzas, file_key, done)
             return
@@ -113,7 +117,7 @@ class EncryptedFile:
         self._stack.close()
 
 
-def is_same_path(source: File, target: File) -> bool:
+def is_same_path(source: Source, target: File) -> bool:
     """Whether both are paths, and lead to the same name."""
     paths = [Path(file).resolve() for file in (source, target) if isinstance(file, str | Path)]
     if len(paths) < 2:
@@ -124,7 +128,7 @@ def is_same_path(source: File, target: File) -> bool:
     return paths[0] == paths[1]
 
 
-def _resolve_regular_file(source: File) -> Path:
+def _resolve_regular_file(source: Source) -> Path:
     if not isinstance(source, str | Path):
         raise ValueError("a stream cannot be rewrapped in place; pass a target")
     if not stat.S_ISREG(Path(source).stat().st_mode):
@@ -132,7 +136,7 @@ def _resolve_regular_file(source: File) -> Path:
     return Path(source).resolve()
 
 
-def _open_source(file: File) -> AbstractContextManager[BinaryIO]:
+def _open_source(file: Source) -> AbstractContextManager[BinaryIO]:
     return Path(file).open("rb") if isinstance(file, str | Path) else nullcontext(wrap_source(file))
 
 

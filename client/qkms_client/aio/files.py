@@ -1,7 +1,7 @@
 """Files of any size, encrypted in the age format under keys of the cluster."""
 
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterable, Callable, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO
@@ -30,12 +30,13 @@ class AsyncFileCalls(AsyncCryptoCalls):
     `timeout` limits all calls to the cluster together, but not reading and writing. A stream needs only `read` or
     `write`, and may be raw or non-blocking. The client for asyncio also awaits asynchronous streams and callbacks,
     such as those of aiofiles, anyio, aiohttp and asyncio. The blocking client raises TypeError for them.
+    A source may also yield its bytes in chunks, as the body of a web request does.
     """
 
     async def seal_file(
         self,
         key: str | Key | Sequence[str | Key],
-        source: str | Path | BinaryIO,
+        source: str | Path | BinaryIO | AsyncIterable[bytes],
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
@@ -76,7 +77,7 @@ class AsyncFileCalls(AsyncCryptoCalls):
 
     async def open_file(
         self,
-        source: str | Path | BinaryIO,
+        source: str | Path | BinaryIO | AsyncIterable[bytes],
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
@@ -110,7 +111,7 @@ class AsyncFileCalls(AsyncCryptoCalls):
             file_key = await self._unwrap_file_key(file.recipients, context, timeout)
             await self._compute(file.decrypt, target, file_key, done)
 
-    async def inspect_file(self, source: str | Path | BinaryIO) -> SealedFile:
+    async def inspect_file(self, source: str | Path | BinaryIO | AsyncIterable[bytes]) -> SealedFile:
         """Reads from a file's header which key versions can decrypt it. This makes no call to the cluster.
 
         Args:
@@ -125,7 +126,7 @@ class AsyncFileCalls(AsyncCryptoCalls):
     async def rewrap_file(
         self,
         key: str | Key,
-        source: str | Path | BinaryIO,
+        source: str | Path | BinaryIO | AsyncIterable[bytes],
         target: str | Path | BinaryIO | None = None,
         *,
         to: str | Key | None = None,
@@ -178,8 +179,7 @@ class AsyncFileCalls(AsyncCryptoCalls):
                     new, results[first].ciphertext, context=context, aad=AAD, timeout=deadline.left
                 )
                 replaced = {each.index: build_stanza(new, results[each].ciphertext) for each in changed}
-                destination = source if target is None else target
-                await self._compute(file.rewrite, destination, opened.plaintext, replaced, done)
+                await self._compute(file.rewrite, target, opened.plaintext, replaced, done)
             links = file.other_links if changed else 0
             return RewrappedFile(new, results[first].version, first.version, bool(changed), kept, links)
 

@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from qkms.cli.parameters import STREAM, describe_input
-from qkms.crypto.recovery import PREFIX, is_cut_short, read_share
+from qkms.crypto.recovery import CHARACTERS, PREFIX, is_cut_short, read_share
 from qkms.errors import InvalidInput, SharesRejected
 from qkms.fs.passphrases import (
     check_new_passphrase,
@@ -25,7 +25,12 @@ from qkms_client.cli.options import FileName
 from qkms_client.cli.output import warn
 from qkms_client.errors import RecoveryFailed
 
+_SHARE = re.compile(
+    rf"{PREFIX[:-1]}(?=-\w|[\s-]*(?:\w{{8}}|$))[\s-]*((?:[\s-]*\w){{0,{CHARACTERS}}}(?:\w+|-$)?)", re.IGNORECASE
+)
+"""A share, or its start, among other text. A sentence that only mentions the prefix does not match."""
 _SHARE_PART = re.compile(r"[a-zA-Z2-7\s-]+")
+_LIKE_A_SHARE = re.compile(r"(?:\b[a-zA-Z0-9]{8}-){3}")
 
 
 class SecretCommand(click.Command):
@@ -119,24 +124,29 @@ def read_shares(sources: tuple[str, ...]) -> list[str]:
             if _continues(found, text):
                 found[-1] += text
             else:
-                found.append(text)
+                found += shares_of(text.encode()) or [text]
     else:
-        found = shares_of(read_data(STREAM, encoded=False))
+        found = shares_of(read_data(STREAM, encoded=False), describe_input(STREAM))
     if not found:
         raise click.UsageError(f"no recovery share was given; a share begins with {PREFIX}")
     return found
 
 
-def shares_of(text: bytes) -> list[str]:
-    """Finds recovery shares by their prefix, also those that a mail program has wrapped or quoted."""
+def shares_of(text: bytes, source: str = "the input") -> list[str]:
+    """Finds recovery shares anywhere in the lines of a text, also those that a mail program has wrapped.
+
+    Warns of a line that looks like a share, but lacks the prefix.
+    """
     # Shares are ASCII. Files that were concatenated may each have their own encoding and byte order mark.
     found: list[str] = []
-    for line in keep_ascii(text).decode().splitlines():
-        part = line.lstrip("> \t").rstrip().removesuffix("=")  # quoted-printable ends a wrapped line with =
-        if part.lower().startswith(PREFIX):
-            found.append(part)
+    for number, line in enumerate(keep_ascii(text).decode().splitlines(), start=1):
+        part = line.lstrip("> \t").rstrip("\"'`*,.;) \t").removesuffix("=")  # quoted-printable wraps with =
+        if rests := _SHARE.findall(part):
+            found += [PREFIX + rest for rest in rests]
         elif _continues(found, part):
             found[-1] += part
+        elif _LIKE_A_SHARE.search(part):
+            warn(f"skipped line {number} of {source}: it looks like a recovery share, but lacks {PREFIX}")
     return found
 
 
@@ -146,9 +156,9 @@ def _continues(shares: list[str], line: str) -> bool:
 
 
 def _read_share_file(source: str) -> list[str]:
-    shares = shares_of(read_data(source, encoded=False))
+    shares = shares_of(read_data(source, encoded=False), describe_input(source))
     if not shares:
-        warn(f"skipped {describe_input(source)}: no line begins with {PREFIX}, as a recovery share does")
+        warn(f"skipped {describe_input(source)}: it has no recovery share, which begins with {PREFIX}")
     for number, share in enumerate(shares, start=1):
         try:
             read_share(share)

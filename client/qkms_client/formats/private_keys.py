@@ -14,6 +14,7 @@ import base64
 import binascii
 import re
 from importlib.util import find_spec
+from typing import Any
 
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
@@ -141,7 +142,7 @@ def _from_pkcs12(data: bytes, passphrase: bytes | None) -> bytes:
         ) from None
     if key is None:
         raise PrivateKeyInvalid("the PKCS #12 file has no private key; export it again with its key")
-    return key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+    return _encode(key)
 
 
 def _from_der(data: bytes, passphrase: bytes | None) -> bytes:
@@ -166,7 +167,15 @@ def _load(data: bytes, passphrase: bytes | None) -> bytes:
         if passphrase is not None:
             reason = f"the passphrase is wrong, or {reason}"
         raise PrivateKeyInvalid(f"cannot read the private key: {reason}") from None
-    return key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+    return _encode(key)
+
+
+def _encode(key: Any) -> bytes:
+    try:
+        return bytes(key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption()))
+    except UNREADABLE:  # such as ssh-mldsa44-ed25519, which has no form in PKCS #8
+        name = type(key).__name__.removesuffix("PrivateKey")
+        raise _FormUnsupported(f"the private key has the algorithm {name}, which the cluster lacks") from None
 
 
 def _block(data: bytes) -> tuple[bytes, bytes]:

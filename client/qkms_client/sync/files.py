@@ -2,7 +2,7 @@
 
 # Generated from aio/files.py by `make sync-client`: edit that file.
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO
@@ -31,12 +31,13 @@ class FileCalls(CryptoCalls):
     `timeout` limits all calls to the cluster together, but not reading and writing. A stream needs only `read` or
     `write`, and may be raw or non-blocking. The client for asyncio also awaits asynchronous streams and callbacks,
     such as those of aiofiles, anyio, aiohttp and asyncio. The blocking client raises TypeError for them.
+    A source may also yield its bytes in chunks, as the body of a web request does.
     """
 
     def seal_file(
         self,
         key: str | Key | Sequence[str | Key],
-        source: str | Path | BinaryIO,
+        source: str | Path | BinaryIO | Iterable[bytes],
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
@@ -77,7 +78,7 @@ class FileCalls(CryptoCalls):
 
     def open_file(
         self,
-        source: str | Path | BinaryIO,
+        source: str | Path | BinaryIO | Iterable[bytes],
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
@@ -111,7 +112,7 @@ class FileCalls(CryptoCalls):
             file_key = self._unwrap_file_key(file.recipients, context, timeout)
             self._compute(file.decrypt, target, file_key, done)
 
-    def inspect_file(self, source: str | Path | BinaryIO) -> SealedFile:
+    def inspect_file(self, source: str | Path | BinaryIO | Iterable[bytes]) -> SealedFile:
         """Reads from a file's header which key versions can decrypt it. This makes no call to the cluster.
 
         Args:
@@ -126,7 +127,7 @@ class FileCalls(CryptoCalls):
     def rewrap_file(
         self,
         key: str | Key,
-        source: str | Path | BinaryIO,
+        source: str | Path | BinaryIO | Iterable[bytes],
         target: str | Path | BinaryIO | None = None,
         *,
         to: str | Key | None = None,
@@ -179,8 +180,7 @@ class FileCalls(CryptoCalls):
                     new, results[first].ciphertext, context=context, aad=AAD, timeout=deadline.left
                 )
                 replaced = {each.index: build_stanza(new, results[each].ciphertext) for each in changed}
-                destination = source if target is None else target
-                self._compute(file.rewrite, destination, opened.plaintext, replaced, done)
+                self._compute(file.rewrite, target, opened.plaintext, replaced, done)
             links = file.other_links if changed else 0
             return RewrappedFile(new, results[first].version, first.version, bool(changed), kept, links)
 

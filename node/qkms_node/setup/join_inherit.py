@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from qkms.addresses import split_address
+from qkms.addresses import is_wildcard, split_address
 from qkms.fs import lookup
 from qkms.fs.paths import configured_path
 from qkms.fs.redaction import HIDDEN
@@ -23,7 +23,7 @@ from qkms_node.config.inheritance import (
 from qkms_node.config.qkd import SOURCE_FIELDS
 from qkms_node.config.sections import Member
 from qkms_node.setup.join_input import JoinFailed, SharedConfig
-from qkms_node.setup.join_listeners import Listeners, is_bound, is_wildcard, share_machine, split_listen
+from qkms_node.setup.join_listeners import Listeners, is_bound, share_machine, split_listen
 from qkms_node.setup.join_overrides import Table, convert, is_path, put, take, walk
 from qkms_node.setup.pods import is_mounted, is_pod
 from qkms_qkd.topology.addresses import format_host, is_local
@@ -219,7 +219,7 @@ def _override(settings: Table, choices: Choices, me: Member) -> None:
     for name, value in choices.overrides.items():
         put(settings, name, value)
     host, _, port = settings.get("enrol", {}).get("listen", "").rpartition(":")
-    if is_wildcard(host.strip("[]")):
+    if is_wildcard(host):
         settings["enrol"].setdefault("address", f"{format_host(split_address(me.rpc_address)[0])}:{port}")
 
 

@@ -4,7 +4,7 @@ import errno
 import socket
 from collections.abc import Callable, Iterable, Sequence
 
-from qkms.addresses import split_address
+from qkms.addresses import is_wildcard, split_address
 from qkms_node.config.inheritance import Origin
 from qkms_node.config.sections import Member
 from qkms_qkd.topology.addresses import format_host, is_local, parse_ip
@@ -76,12 +76,6 @@ class Listeners:
 def split_listen(address: str) -> tuple[str, int]:
     """Like `split_address`, but allows port 0, which selects a free port. Raises ValueError."""
     return (address[:-2].strip("[]"), 0) if address.endswith(":0") else split_address(address)
-
-
-def is_wildcard(host: str) -> bool:
-    """Whether `host` means every address of the machine."""
-    ip = parse_ip(host)
-    return ip is not None and ip.is_unspecified
 
 
 def share_machine(one: str, other: str) -> bool:

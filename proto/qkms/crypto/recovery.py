@@ -37,6 +37,8 @@ _GROUP = 8
 _CHECKSUM_BYTES = 6
 _HEAD = SET_ID_BYTES + 2
 _BINARY = _HEAD + SHARED_BYTES + _CHECKSUM_BYTES
+CHARACTERS = -(-_BINARY * 8 // 5)
+"""The length of a share's text, without its prefix and hyphens."""
 
 
 @dataclass(frozen=True, repr=False, eq=False)
@@ -121,7 +123,7 @@ def share_text(share: RecoveryShare) -> str:
 
 def is_cut_short(text: str) -> bool:
     """Whether a text has fewer characters than a share, as the first line of one that was wrapped."""
-    return len("".join(text.split())[len(PREFIX) :].replace("-", "")) * 5 < _BINARY * 8
+    return len("".join(text.split())[len(PREFIX) :].replace("-", "")) < CHARACTERS
 
 
 def read_share(text: str) -> RecoveryShare:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import field, replace
 from functools import partial
 
-from qkms.addresses import is_host
+from qkms.addresses import check_member_addresses, is_host, is_same_address
 from qkms.key_ids import BASIC_NAME
 from qkms.sites import count_tolerated
 from qkms_client.errors import InvalidField, MemberExists, MemberNotFound
@@ -190,10 +190,16 @@ def _check_free(cluster: Membership, new: Member, old: Member) -> None:
         parsed = _ADDRESS.fullmatch(address)
         if parsed is None or int(parsed["port"]) > 65_535 or not is_host(parsed[1].strip("[]")):
             raise InvalidField(f"{address!r} is not HOST:PORT")
+    try:
+        check_member_addresses(new.raft_address, new.rpc_address)
+    except ValueError as error:
+        raise InvalidField(str(error)) from None
     for other in cluster.members.values():
-        for name in _UNIQUE:
-            if other.id != old.id and getattr(new, name) == getattr(other, name):
-                raise MemberExists(f"{name} {getattr(other, name)} is that of {other.id}")
+        for name in _UNIQUE if other.id != old.id else ():
+            value = getattr(new, name)
+            addresses = (other.raft_address, other.rpc_address) if name.endswith("address") else ()
+            if value == getattr(other, name) or any(is_same_address(value, each) for each in addresses):
+                raise MemberExists(f"{name} {value} is that of {other.id}")
 
 
 def _continue(cluster: Membership, old: Member | None, predecessor: Member, new: Member) -> ReplacementStep:

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import itertools
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -173,3 +174,44 @@ def test_the_blocking_client_refuses_what_it_cannot_await(kms):
         kms.seal_file("backups", io.BytesIO(PLAIN), Target())
     with pytest.raises(TypeError, match="write is asynchronous"):
         kms.save_backup(Target().write, passphrase=b"a long passphrase", argon2_memory_kib=65_536)
+
+
+async def stream_body(data):
+    """Yields chunks as a web framework does: of any size, and some of them empty."""
+    for start, end in itertools.pairwise((0, 0, 1, 700, 700, 2 * CHUNK + 3, len(data), len(data))):
+        await asyncio.sleep(0)
+        yield data[start:end]
+
+
+async def test_a_generator_is_a_source(akms, kms):
+    encrypted, result = io.BytesIO(), io.BytesIO()
+    await akms.seal_file("backups", stream_body(PLAIN), encrypted)
+    await akms.open_file(stream_body(encrypted.getvalue()), result)
+    assert result.getvalue() == PLAIN
+    encrypted = io.BytesIO()
+    kms.seal_file("backups", iter([PLAIN[:5], b"", bytearray(PLAIN[5:])]), encrypted)
+    assert opened(kms, encrypted.getvalue()) == PLAIN
+
+
+async def test_a_generator_that_fails_leaves_no_file(akms, tmp_path):
+    async def disconnect():
+        yield PLAIN
+        raise ConnectionResetError
+
+    with pytest.raises(ConnectionResetError):
+        await akms.seal_file("backups", disconnect(), tmp_path / "upload.age")
+    assert not (tmp_path / "upload.age").exists()
+
+
+@pytest.mark.parametrize(
+    ("source", "problem"),
+    [
+        (b"data", "not bytes"),
+        (7, "not int"),
+        ([b"a", None, b"b"], "must yield bytes, not NoneType"),
+        (stream_body(PLAIN), "use AsyncClient"),
+    ],
+)
+def test_an_unusable_source_is_named(kms, source, problem):
+    with pytest.raises(TypeError, match=problem):
+        kms.seal_file("backups", source, io.BytesIO())

@@ -68,8 +68,33 @@ def test_shares_survive_a_mail_program(joint, at_hyphens):
     assert secrets.shares_of(mail.encode()) == list(TEXTS[:2])
 
 
+@pytest.mark.parametrize(
+    "form", ["Share 2: {}", "- {}", '"{}"', "`{}`", "“{}”", "{} for Alice", "| Bob | {} | safe |", "SHARE={};"]
+)
+def test_a_share_is_found_anywhere_in_a_line(form, capsys):
+    text = "\n".join(["Each share begins with qkmsr1- and is secret.", *map(form.format, TEXTS[:2])])
+    assert secrets.shares_of(text.encode()) == list(TEXTS[:2])
+    assert capsys.readouterr().err == ""
+
+
+def test_shares_are_found_in_one_line_and_with_other_dashes():
+    assert secrets.shares_of(str(list(TEXTS)).encode()) == list(TEXTS)
+    for dash in (" ", "\N{EN DASH}"):
+        [found] = secrets.shares_of(TEXTS[0].upper().replace("-", dash).encode())
+        assert read_share(found).data == read_share(TEXTS[0]).data
+
+
+@pytest.mark.parametrize("start", ["", "qkmsrl-", "kmsr1-"])
+def test_a_line_that_only_looks_like_a_share_is_named(start, capsys):
+    text = f"{TEXTS[0]}\n{start}{TEXTS[1].removeprefix('qkmsr1-')}"
+    assert secrets.shares_of(text.encode(), "shares.txt") == [TEXTS[0]]
+    warning = capsys.readouterr().err
+    assert "line 2 of shares.txt" in warning
+    assert TEXTS[1][-20:] not in warning
+
+
 def test_a_wrapped_share_can_be_pasted_at_the_prompt(monkeypatch):
-    typed = iter([TEXTS[0][:72], TEXTS[0][72:], TEXTS[1], ""])
+    typed = iter([TEXTS[0][:72], TEXTS[0][72:], f"Share 2: {TEXTS[1]}", ""])
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("click.prompt", lambda *_, **__: next(typed))
     assert [read_share(each).x for each in secrets.read_shares(())] == [1, 2]

@@ -5,11 +5,16 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PrivateKey
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
+    NoEncryption,
+    PrivateFormat,
     PublicFormat,
     load_der_private_key,
 )
+from cryptography.hazmat.primitives.serialization.ssh import MLDSA44Ed25519PrivateKey
 
 from foreign_keys.private_key_files import KINDS, expected, openssl, private_key
 from qkms.crypto import der
@@ -149,3 +154,9 @@ def test_pkcs12_with_two_keys_is_refused() -> None:
     assert to_pkcs8(build(1)) == key
     with pytest.raises(PrivateKeyInvalid, match="has 2 private keys"):
         to_pkcs8(build(2))
+
+
+def test_a_composite_key_of_openssh_is_refused_by_its_name() -> None:
+    key = MLDSA44Ed25519PrivateKey(MLDSA44PrivateKey.generate(), Ed25519PrivateKey.generate())
+    with pytest.raises(PrivateKeyInvalid, match="has the algorithm MLDSA44Ed25519, which the cluster lacks"):
+        to_pkcs8(key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()))

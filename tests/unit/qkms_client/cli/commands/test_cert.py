@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from qkms.pki.authority import create_successor, read_certificates
 from qkms.pki.chains import leads_to
+from qkms.pki.renewal import validity
 from qkms_client import Client
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
@@ -85,11 +86,19 @@ def test_a_renewal_adds_no_address_with_a_port() -> None:
     assert (done.exit_code, "is no host name" in done.output) == (2, True)
 
 
-def test_a_renewal_warns_if_it_shortens_the_lifetime(qkms: Run) -> None:
-    qkms("issue", "service", "array", "--days", "2y")
-    assert "lifetime" not in qkms("renew", "array/array.pem", "--days", "2y")
-    assert "90 days, but had a lifetime of 730; to keep that" in qkms("renew", "array/array.pem")
-    assert "lifetime" not in qkms("renew", "array/array.pem")
+def count_days(file: str) -> int:
+    begin, end = validity(Path(file).read_bytes())
+    return (end - begin).days
+
+
+@pytest.mark.parametrize("days", [7, 730])
+def test_a_renewal_keeps_the_lifetime(qkms: Run, days: int) -> None:
+    qkms("issue", "service", "array", "--days", str(days))
+    for _ in range(2):
+        qkms("renew", "array/array.pem")
+        assert count_days("array/array.pem") == days
+    qkms("renew", "array/array.pem", "--days", "30")
+    assert count_days("array/array.pem") == 30
 
 
 def test_the_first_certificate_of_a_node_is_renewed_after_its_ca_was_retired(qkms: Run) -> None:
