@@ -1,6 +1,8 @@
 """The console's answers belong to their questions, and its dialogs to their keys. One node, in a real browser."""
 
 import asyncio
+import base64
+import math
 import os
 import re
 import threading
@@ -26,6 +28,8 @@ RULES = (
     Rule(principals=(BOB.uri,), actions=("keys.get", "keys.list"), keys=("*",)),
 )
 EVIL = "<img src=x onerror=\"document.title='owned'\">"
+DARK_PAPER = 0.013
+"""The relative luminance of a dialog in dark mode, whose pages are darker still."""
 
 
 @contextmanager
@@ -99,6 +103,9 @@ def test_an_explanation_repeats_its_question_and_follows_it(rig):
     survey(page, "access")
     page.go_back()
     expect(answer).to_contain_text(f"Allowed: {ALICE.uri}")
+    page.get_by_label("Principal").fill("")
+    page.keyboard.press("Enter")
+    expect(answer).to_contain_text("Permissions: *, crypto.encrypt on asked")
 
 
 def test_a_long_table_keeps_its_page(rig):
@@ -158,6 +165,23 @@ def test_the_page_of_a_key_shows_who_needs_each_version_before_it_is_destroyed(r
     erasure = alice.list_versions("invoices")[0].destroy_time
     assert timedelta(0) <= erasure - datetime.fromisoformat(f"{promised[1]}T{promised[2]}Z") < timedelta(hours=1)
     expect(page.get_by_text(f"to be erased {erasure.astimezone(UTC):%Y-%m-%d}")).to_be_visible()
+
+
+def test_a_version_cannot_be_destroyed_before_its_callers_have_loaded(rig):
+    page = rig.page
+    rig.alice.create_key("awaited")
+    rig.alice.rotate_key("awaited")
+    rig.alice.disable_version("awaited", 1)
+    at(page, "/keys/awaited")
+    expect(page.get_by_text("v2 active")).to_be_visible()
+    page.evaluate("""() => new MutationObserver(() => {
+      const button = [...document.querySelectorAll('[role=dialog] button')].find(b => b.innerText === 'Destroy');
+      const hasCallers = /No call has used|callers, because/.test(document.body.innerText);
+      if (button) (window.seen ??= []).push([button.disabled, hasCallers]);
+    }).observe(document.body, {subtree: true, childList: true, attributes: true})""")
+    dialog = open_change(page, "Destroy version 1")
+    expect(dialog.get_by_role("button", name="Destroy")).to_be_enabled()
+    assert {is_disabled for is_disabled, has_callers in page.evaluate("seen") if not has_callers} == {True}
 
 
 def test_disabling_the_primary_version_is_an_outage(rig):
@@ -274,6 +298,106 @@ def test_audit_finds_refusals_by_credential_and_method(rig):
     page.reload()
     expect(rows).to_contain_text(["PERMISSION_DENIED"])
     expect(rows).to_have_count(1)
+
+
+def test_a_new_key_needs_only_the_keyboard_and_gets_no_label_by_mistake(rig):
+    page = rig.page
+    at(page, "/keys")
+    dialog = page.get_by_role("dialog")
+    button = page.get_by_role("button", name="Create a key")
+    button.evaluate("button => { button.click(); button.click() }")  # both before the dialog covers it
+    page.get_by_label("Name", exact=True).first.wait_for()
+    page.wait_for_timeout(500)
+    expect(dialog).to_have_count(1)
+    page.keyboard.press("Escape")
+    expect(dialog).to_have_count(0)
+    button.click()
+    name = dialog.get_by_label("Name", exact=True)
+    name.fill("typed")
+    for labels, problem in (
+        ("description = Card data", "including the white space"),
+        ("a=1, b=2", "its own line"),
+    ):
+        dialog.get_by_label("Labels").fill(labels)
+        name.press("Enter")
+        expect(dialog.get_by_role("alert")).to_contain_text(problem)
+    dialog.get_by_label("Labels").fill("description=Card data")
+    name.press("Enter")
+    page.wait_for_url("**/keys/typed")
+    assert rig.alice.get_key("typed").labels == {"description": "Card data"}
+
+
+def test_an_ambiguous_context_encrypts_nothing_but_decrypts(rig):
+    page = rig.page
+    rig.alice.create_key("spaced")
+    ciphertext = rig.alice.encrypt("spaced", b"x", context={"tenant ": " acme"}).ciphertext
+    at(page, "/keys/spaced")
+    dialog = open_change(page, "Try an encryption spaced")
+    page.get_by_label("Context").fill("tenant = acme")
+    dialog.get_by_role("button", name="Encrypt", exact=True).click()
+    expect(dialog).to_contain_text("--literal")
+    page.get_by_label("Ciphertext").fill(base64.b64encode(ciphertext).decode())
+    dialog.get_by_role("button", name="Decrypt").click()
+    expect(dialog).to_contain_text("Decrypted with version 1")
+    expect(dialog).to_contain_text("including the white space")
+
+
+def test_a_page_sorts_numbers_and_returns_to_its_scroll_position(rig):
+    page, alice = rig.page, rig.alice
+    alice.create_key("counted")
+    for calls in (1, 100, 9):
+        for _ in range(calls):
+            alice.encrypt("counted", b"x")
+        alice.rotate_key("counted")
+    at(page, "/keys/counted")
+    page.get_by_role("columnheader", name="calls").click()
+    rows = page.get_by_role("row").filter(has_text="CryptoService/Encrypt")
+    expect(rows.locator("td:nth-child(4)")).to_have_text(["1", "9", "100"])
+    page.get_by_text("A deny wins").wait_for()
+    page.evaluate("scrollTo(0, 400)")
+    page.reload()
+    page.wait_for_function("scrollY === 400")
+    at(page, "/cluster")
+    page.go_back()
+    page.wait_for_function("scrollY === 400")
+
+
+def test_the_page_of_a_deleted_key_shows_nothing_of_its_old_state(rig):
+    page = rig.page
+    rig.alice.create_key("gone")
+    rig.alice.stage_version("gone")
+    at(page, "/keys/gone")
+    expect(page.get_by_text("v1 active")).to_be_visible()
+    dialog = open_change(page, "Validate version 2")
+    rig.alice.erase_key("gone", grace=timedelta(0))
+    expect(dialog).to_contain_text("This no longer holds")
+    expect(page.get_by_text(re.compile("(v|Version )1:? active")).filter(visible=True)).to_have_count(0)
+    expect(page.get_by_text("deleted").first).to_be_visible()
+
+
+def test_texts_are_readable_in_dark_mode(rig):
+    page = rig.page
+    rig.alice.create_key("dark")
+    page.emulate_media(color_scheme="dark")
+    at(page, "/keys/dark")
+    for name in ("Rotate dark", "Disable dark"):
+        colour = page.get_by_role("button", name=name).evaluate("button => getComputedStyle(button).color")
+        shares = [((int(part) / 255 + 0.055) / 1.055) ** 2.4 for part in re.findall(r"\d+", colour)]
+        luminance = math.sumprod(shares, (0.2126, 0.7152, 0.0722))
+        assert (luminance + 0.05) / (DARK_PAPER + 0.05) >= 4.5, name
+    survey(page, "dark")
+    page.emulate_media(color_scheme="light")
+
+
+def test_every_column_of_audit_fits_the_window(rig):
+    page = rig.page
+    key = "a_long_name_" * 5 + "x"
+    rig.alice.create_key(key)
+    rig.alice.encrypt(key, b"x")
+    at(page, "/audit")
+    expect(page.get_by_role("cell", name=key).first).to_be_visible()
+    survey(page, "audit")
+    expect(page.get_by_role("columnheader", name="request")).to_be_in_viewport(ratio=1)
 
 
 def test_an_altered_record_is_an_alarm(rig):

@@ -1,14 +1,13 @@
 """Parses the `name=value` options of contexts and labels."""
 
-import re
 from typing import Any
 
 import click
 
 from qkms_client.cli.output import warn
+from qkms_client.descriptions.pairs import describe_doubt
 
 _LITERAL = f"{__name__}.literal"
-_ANOTHER_PAIR = re.compile(r"[,;&\s][\w./:-]+=")
 
 literal_option = click.option(
     "--literal",
@@ -45,17 +44,10 @@ def pairs(values: tuple[str, ...], option: str, *, is_existing: bool = False) ->
             raise click.UsageError(f"{option} {value!r} must be name=value")
         if name in mapping:
             raise click.UsageError(f"{option} {name} is given twice")
-        if (doubt := _describe_doubt(option, name, content)) and not click.get_current_context().meta[_LITERAL]:
+        doubt = describe_doubt(option, name, content, f"repeat {option}")
+        if doubt and not click.get_current_context().meta[_LITERAL]:
             if not is_existing:
                 raise click.UsageError(f"{doubt}. If you mean that value, add --literal")
             warn(doubt)
         mapping[name] = content
     return mapping
-
-
-def _describe_doubt(option: str, name: str, content: str) -> str:
-    if _ANOTHER_PAIR.search(content):
-        return f"{option} sets only {name!r}, to {content!r}; for several pairs, repeat {option}"
-    if name != name.strip() or content != content.strip():
-        return f"{option} sets {name!r} to {content!r}, including the white space"
-    return ""

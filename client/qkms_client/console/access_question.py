@@ -46,10 +46,11 @@ def add_question(monitor: Monitor) -> None:
             ui.input("Names in the context", value=address.get("context")),
         )
         button = ui.button("Explain").props("no-caps")
-    caption(f"Give {_ANY} as the principal, action or key to list all that fit.")
+    caption(f"Give {_ANY} as the principal, action or key to list all that fit. An empty principal means {_ANY}.")
 
     def read_form() -> _Question:
-        return _Question(*((field.value or "").strip() for field in fields))
+        principal, *others = ((field.value or "").strip() for field in fields)
+        return _Question(principal or _ANY, *others)
 
     asked = read_form() if address.get("principal") else None
 

@@ -7,6 +7,21 @@ from urllib.parse import urlencode
 from nicegui import Client, ui
 
 _MAX_DIGITS = 6
+_KEEP_VIEW = """<script>{
+  const key = () => 'scroll ' + location.href;
+  const isReturn = performance.getEntriesByType('navigation')[0]?.type !== 'navigate';
+  let wanted = isReturn ? Number(sessionStorage.getItem(key())) : 0;
+  let isLeaving = false;
+  const save = () => wanted || isLeaving || sessionStorage.setItem(key(), scrollY);
+  const release = () => wanted = 0;
+  history.scrollRestoration = 'manual';
+  for (const name of ['scroll', 'pagehide']) addEventListener(name, save);
+  for (const name of ['wheel', 'keydown', 'pointerdown']) addEventListener(name, release);
+  setTimeout(release, 20000);
+  const restore = () => wanted && scrollTo(0, wanted);
+  addEventListener('DOMContentLoaded', () => new ResizeObserver(restore).observe(document.body));
+  addEventListener('popstate', () => { isLeaving = true; location.reload() });
+}</script>"""
 
 
 class Address:
@@ -47,6 +62,10 @@ def get_address() -> Address:
     return address
 
 
-def reload_on_back() -> None:
-    """Makes the current page draw itself anew when Back or Forward changes only its query."""
-    ui.add_head_html("<script>addEventListener('popstate', () => location.reload())</script>")
+def keep_view() -> None:
+    """Makes Reload, Back and Forward show the current page as it was.
+
+    The page draws itself anew if only its query changes. It also restores its scroll position itself, because it
+    is still empty when the browser would do that.
+    """
+    ui.add_head_html(_KEEP_VIEW)

@@ -62,7 +62,7 @@ class _AuditPage:
                 self._newer = ui.button("Newer", on_click=lambda: self._turn(-1)).props("no-caps outline")
                 self._older = ui.button("Older", on_click=lambda: self._turn(1)).props("no-caps outline")
                 self._position = ui.label().classes("opacity-70")
-            follow(self._read_rows, _draw_rows)
+            follow(self._read_rows, _draw_rows).classes("qk-audit")
         self._readable = self._list_readable()
         ui.timer(TICK_S, self._tick)
         ui.context.client.on_delete(self._stop)
@@ -211,7 +211,7 @@ class _AuditPage:
 
 def _draw_rows(rows: list[tuple[object, ...]]) -> None:
     code = _COLUMNS.index("code")
-    unwrapped = ("time", "node", "request")
+    unwrapped = ("time", "node")
     listing(_COLUMNS, rows, "", sortable=False, unwrapped=unwrapped, is_bad=lambda row: row[code] == _DAMAGED)
 
 
@@ -228,8 +228,8 @@ def _describe(node: str, record: AuditRecord) -> tuple[object, ...]:
         node,
         f"{record.principal} for {in_aws}" if in_aws else record.principal,
         record.method,
-        f"{resource} for {record.subject}" if record.subject else resource,
+        record.damage or (f"{resource} for {record.subject}" if record.subject else resource),
         _DAMAGED if record.damage else code,
         " ".join(filter(None, (record.listener, record.tls_group, record.credential))),
-        record.damage or record.request_id,
+        record.request_id,
     )

@@ -67,6 +67,8 @@ def confirm(
             return ""
         if is_outdated():
             return "This no longer holds, because the key or the cluster has changed. Cancel, and look again."
+        if callers is not None and not callers.has_result and not change.obstacle:
+            return "This is possible once the version's callers have loaded."
         left_s = (change.not_before - datetime.now(UTC)).total_seconds() if change.not_before else 0
         if left_s > 0 and not change.obstacle:
             return (
@@ -107,9 +109,11 @@ def confirm(
                 lambda: f"The erasure is on {datetime.now(UTC) + grace:%Y-%m-%d at %H:%M} UTC, or later.",
                 _emphasize,
             )
-        if change.withdraws is not None:
-            add_recent_callers(monitor, change.withdraws)
+        callers = None if change.withdraws is None else add_recent_callers(monitor, change.withdraws)
         inputs = form()
+        for each in inputs:
+            if type(each) in (ui.input, ui.number):  # a text area or a list needs Enter itself
+                each.on("keydown.enter", run)
         follow(lambda: f"Request {request_id}", caption)
         warning = "Writes have stopped: this cannot succeed until the cluster has a quorum again."
         follow(lambda: monitor.writes_stopped, lambda stopped: problem(warning) if stopped else None)

@@ -240,10 +240,9 @@ def _destroy(
 def predict_grace(node: NodeStatus, *, is_old: bool) -> timedelta | None:
     """Returns the grace period that a node would choose, or None if it does not report its settings.
 
-    `is_old` is true for an old version of a key in use. Nodes of 0.12.0 give it no longer period.
+    `is_old` is true for an old version of a key in use.
     """
     value = node.settings.get(_GRACE_SETTING, "")
     if node.witness or not value.isdecimal():
         return None
-    is_extended = is_old and not node.version.startswith("0.12.")
-    return timedelta(milliseconds=extend_grace(int(value)) if is_extended else int(value))
+    return timedelta(milliseconds=extend_grace(int(value)) if is_old else int(value))

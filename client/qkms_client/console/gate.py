@@ -54,6 +54,8 @@ class Gate:
             await _respond(send, 421, "This address does not belong to the console.")
         elif self._is_foreign(scope, headers):
             await _respond(send, 403, "Only the console's own pages may call it.")
+        elif scope["path"] == ENTRANCE and self._is_known(headers):
+            await _respond(send, 303, "", ("location", "/"))
         elif scope["path"] == ENTRANCE:
             await self._enter(scope, send)
         elif self._is_known(headers):

@@ -8,7 +8,7 @@ from nicegui import ui
 
 from qkms.plurals import count_of
 from qkms_client.console.address import get_address
-from qkms_client.console.key_states import explain_outage, find_primary, name_grade, name_key_state
+from qkms_client.console.key_states import explain_outage, find_primary, name_key_state
 from qkms_client.console.layout import MAX_ROWS, PAGE, define_column, first, page_layout, shown
 from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
@@ -134,7 +134,7 @@ def _describe(key: Key, primary: KeyVersion | None) -> dict[str, object]:
         "state": name_key_state(key, primary),
         "algorithm": key.algorithm,
         "quantum-safe": name_quantum_safety(key),
-        "grade": name_grade(key, primary.grade) if primary else "unknown" if key.primary_version else "",
+        "grade": str(primary.grade) if primary else "unknown" if key.primary_version else "",
         "required grade": describe_required_grade(key),
         "primary": shown(key.primary_version or None),
         "since": shown(key.primary_time and key.primary_time.date()),

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from qkms.findings import join_with_and
 from qkms_client.descriptions import keys
-from qkms_client.types import Grade, Key, KeyState, KeyVersion, VersionState
+from qkms_client.types import Key, KeyState, KeyVersion, VersionState
 from qkms_client.types.algorithms import ENCRYPTION, KEMS, MACS, SIGNATURES
 
 MAX_NAMED = 6
@@ -63,11 +63,6 @@ def name_key_state(key: Key, primary: KeyVersion | None) -> str:
         if primary.state is VersionState.ACTIVE
         else f"{state}, but its primary version is {name_state(primary)}"
     )
-
-
-def name_grade(key: Key, grade: Grade) -> str:
-    """Returns the grade of a version. For a classical key, a node of 0.12.0 reports that of the root instead."""
-    return str(Grade.CLASSICAL if key.quantum_safe is False and grade is not Grade.IMPORTED else grade)
 
 
 def find_primary(key: Key, versions: Sequence[KeyVersion]) -> KeyVersion | None:

@@ -8,9 +8,9 @@ from functools import partial
 from nicegui import ui
 
 from qkms_client.console.approvals import run_in_dialog
-from qkms_client.console.key_states import name_grade
 from qkms_client.console.layout import action_button, open_dialog
 from qkms_client.console.monitor import Monitor
+from qkms_client.descriptions.pairs import describe_doubt
 from qkms_client.errors import QkmsError
 from qkms_client.types import Key, PublicKeyFormat
 from qkms_client.types.algorithms import PUBLIC_KEY_ENCRYPTION
@@ -19,16 +19,25 @@ _COPY = """() => navigator.clipboard.writeText(getElement(%d).inputValue)
   .then(() => emit(true), () => emit(false))"""
 
 
-def parse_pairs(text: str, what: str) -> dict[str, str]:
-    """Reads a pair NAME=VALUE from each line. Raises ValueError."""
-    context: dict[str, str] = {}
+def parse_pairs(text: str, what: str, warn: Callable[[str], object] | None = None) -> dict[str, str]:
+    """Reads a pair NAME=VALUE from each line. Raises ValueError.
+
+    As in the command, an ambiguous pair is refused. With `warn`, it is reported there and taken as it is.
+    """
+    pairs: dict[str, str] = {}
     for number, line in enumerate(text.splitlines(), start=1):
+        if not line.strip():
+            continue
         name, equals, value = line.partition("=")
-        if line.strip() and (not equals or name in context):
-            raise ValueError(f"Line {number} of the {what} must be NAME=VALUE, with a name of its own.")
-        if equals:
-            context[name] = value
-    return context
+        source = f"Line {number} of the {what}"
+        if not equals or not name or name in pairs:
+            raise ValueError(f"{source} must be NAME=VALUE, with a name of its own.")
+        if doubt := describe_doubt(source, name, value, "give each its own line"):
+            if warn is None:
+                raise ValueError(f"{doubt}. If you mean that value, use the command qkms with --literal.")
+            warn(f"{doubt}.")
+        pairs[name] = value
+    return pairs
 
 
 def add_encryption_button(monitor: Monitor, key: Key) -> None:
@@ -50,7 +59,7 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
         made = await client.encrypt(key, plaintext.value.encode(), context=parse_pairs(context.value, "context"))
         ciphertext.set_value(base64.b64encode(made.ciphertext).decode())
         version.set_value(made.version)
-        return f"Encrypted with version {made.version}, grade {name_grade(key, made.grade)}."
+        return f"Encrypted with version {made.version}, grade {made.grade}."
 
     async def decrypt() -> str:
         try:
@@ -59,7 +68,7 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
             raise ValueError("The ciphertext is not base64.") from None
         if is_rsa and not version.value:
             raise ValueError("Enter the version that has made this ciphertext.")
-        pairs = parse_pairs(context.value, "context")
+        pairs = parse_pairs(context.value, "context", warning.set_text)  # it must equal that of the ciphertext
         opened = await client.decrypt(key, data, version=int(version.value) if is_rsa else None, context=pairs)
         try:
             decrypted.set_text(opened.plaintext.decode())
@@ -71,6 +80,7 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
     def forget() -> None:
         result.classes(remove="text-negative").set_text("")
         decrypted.set_text("")
+        warning.set_text("")
 
     async def show(call: Callable[[], Awaitable[str]]) -> None:
         forget()
@@ -94,6 +104,8 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
         version = ui.number("Version, which RSA-OAEP does not record", min=1, max=2**32 - 1, precision=0)
         version.props("outlined dense").classes("w-full").set_visibility(is_rsa)
         fields = [field.on_value_change(forget) for field in (plaintext, context, ciphertext, version)]
+        warning = ui.label().classes("w-full qk-wrap")
+        warning.bind_visibility_from(warning, "text", backward=bool)
         result = ui.label().classes("w-full qk-wrap").props('role="status"')
         decrypted = ui.label().classes("qk-verbatim")
         decrypted.bind_visibility_from(decrypted, "text", backward=bool)

@@ -78,7 +78,7 @@ def _draw_usage(found: _Versions | None, usage: KeyUsage | str, now: datetime) -
         (problem if usage.coverage.unknown else caption)(f"{sentence[0].upper()}{sentence[1:]}.")
 
 
-def add_recent_callers(monitor: Monitor, version: KeyVersion) -> None:
+def add_recent_callers(monitor: Monitor, version: KeyVersion) -> Live[KeyUsage | str]:
     """Names the recent callers of a version, or says why they are unknown."""
     key_id = version.name.split("/")[1]
     number = version.version
@@ -107,4 +107,4 @@ def add_recent_callers(monitor: Monitor, version: KeyVersion) -> None:
         for sentence in usage.coverage.unknown:
             problem(f"Version {number} may have other callers, because {sentence}.")
 
-    Live(monitor, fetch, draw, every_s=REFRESH_S)
+    return Live(monitor, fetch, draw, every_s=REFRESH_S)

@@ -14,16 +14,16 @@ from qkms_client.console.key_states import (
     explain_outage,
     find_primary,
     find_purpose,
-    name_grade,
     name_key_state,
     name_state,
 )
 from qkms_client.console.key_usage import add_usage
 from qkms_client.console.layout import PAGE, heading, notice, page_layout, shown
-from qkms_client.console.live import Live
+from qkms_client.console.live import Live, is_transient
 from qkms_client.console.monitor import Monitor
 from qkms_client.descriptions.keys import Facts, describe_state, list_facts, name_quantum_safety
 from qkms_client.descriptions.versions import write_full_note
+from qkms_client.errors import QkmsError
 from qkms_client.types import Grade, Key, KeyVersion, VersionState
 from qkms_client.types.algorithms import ENCRYPTION, WITH_PUBLIC_KEY
 
@@ -80,8 +80,14 @@ class _KeyPage:
 
     async def _fetch(self) -> _Found:
         monitor = self._monitor
-        key = await monitor.client.get_key(self._key_id, consistency=monitor.consistency)
-        versions = await monitor.client.list_versions(key, consistency=monitor.consistency)
+        try:
+            key = await monitor.client.get_key(self._key_id, consistency=monitor.consistency)
+            versions = await monitor.client.list_versions(key, consistency=monitor.consistency)
+        except QkmsError as error:
+            if not is_transient(error):  # as after a deletion: nothing that was read before holds any more
+                self._found = None
+                self._more.set_visibility(False)
+            raise
         facts = list_facts(key) | {
             "state": name_key_state(key, find_primary(key, versions)),
             "quantum-safe": name_quantum_safety(key),
@@ -124,7 +130,7 @@ class _KeyPage:
         number = version.version
         with ui.row().classes("items-center w-full gap-2 qk-version"):
             with ui.column().classes("gap-0").style("flex: 1 1 20rem"):
-                grade = f"grade {name_grade(key, version.grade)}, root epoch {version.root_epoch}"
+                grade = f"grade {version.grade}, root epoch {version.root_epoch}"
                 ui.label(f"Version {number}: {name_state(version)}, {grade}, created {shown(version.create_time)}")
                 if note:
                     ui.label(note).classes("qk-wrap text-weight-medium")
@@ -142,7 +148,8 @@ class _KeyPage:
 
     def _offer(self, number: int | None = None) -> list[Change]:
         """Returns the changes that fit the key as it was last read, or one of its versions."""
-        assert self._found is not None
+        if self._found is None:
+            return []
         key, versions = self._found.key, self._found.versions
         client = self._monitor.client
         if number is None:

@@ -8,7 +8,7 @@ from typing import Any
 from nicegui import ui
 
 from qkms.cli.times import format_time
-from qkms_client.console.address import get_address, reload_on_back
+from qkms_client.console.address import get_address, keep_view
 from qkms_client.console.banner import add_banner
 from qkms_client.console.disconnection import add_disconnection_notice
 from qkms_client.console.live import follow
@@ -27,6 +27,8 @@ STYLE = """
   --qk-old: #6b89a8; --qk-node: #1f5f99; --qk-paper: #ffffff; --qk-ink: #1d2733; --qk-root: #7440a8 }
 body.body--dark { --qk-good: #4cae7b; --qk-soft: #4b78a3; --qk-warn: #e0a040; --qk-bad: #e8705f; --qk-off: #5d6b7a;
   --qk-old: #55718d; --qk-node: #5aa0e0; --qk-paper: #121212; --qk-ink: #e4eaf1; --qk-root: #c39bf0 }
+body.body--dark .text-primary { --q-primary: var(--qk-node) }
+body.body--dark .text-negative { --q-negative: var(--qk-bad) }
 .qk-figure svg { width: 100%; height: auto }
 .qk-figure text { fill: var(--qk-ink); font: 13px system-ui, sans-serif }
 .qk-wide { overflow-x: auto } .qk-narrow { display: none; max-width: 440px }
@@ -51,6 +53,7 @@ nav a[aria-current] { background: rgba(255, 255, 255, .25); font-weight: 600 }
 .qk-alarms div { display: inline } .qk-alarms, .qk-wrap { overflow-wrap: anywhere }
 .qk-alarms .qk-severity { display: inline-block; min-width: 4.2rem; color: var(--qk-tone); font-weight: 600 }
 .qk-short { white-space: nowrap; overflow: hidden; text-overflow: ellipsis }
+.qk-audit td:is(:nth-child(3), :nth-child(5), :nth-child(7)) { overflow-wrap: anywhere } /* names of any length */
 .qk-row-bad { background: color-mix(in srgb, var(--qk-bad) 16%, transparent); font-weight: 600 }
 .qk-row-bad td { background: none }
 @media (max-width: 600px) {
@@ -67,6 +70,10 @@ nav a[aria-current] { background: rgba(255, 255, 255, .25); font-weight: 600 }
 .qk-code textarea { font-family: monospace; font-size: 12px; word-break: break-all }
 a:focus-visible, button:focus-visible { outline: 3px solid var(--qk-warn); outline-offset: 2px }
 """
+_COMPARE = (
+    """(a, b) => a.replaceAll(',', '') - b.replaceAll(',', '') || a.localeCompare(b, 'en', {numeric: true})"""
+)
+"""Orders cells that are numbers by their values, and other texts so that node-9 comes before node-10."""
 PAGE, MAX_ROWS = 25, 200
 """Rows on one page of a table, and in all of it; a search finds the others."""
 
@@ -77,7 +84,7 @@ def page_layout(path: str, monitor: Monitor) -> Iterator[None]:
     ui.colors(primary="#1f5f99")
     ui.add_css(STYLE)
     add_disconnection_notice()
-    reload_on_back()
+    keep_view()
     with ui.header().classes("items-center q-py-sm"):
         ui.label("qkms").classes("text-h6 q-mr-md")
         with ui.element("nav").classes("row items-center"):
@@ -129,8 +136,15 @@ def action_button(label: str, what: str, on_click: Callable[[], object]) -> ui.b
 
 @contextmanager
 def open_dialog(title: str) -> Iterator[ui.dialog]:
-    """A dialog that stays while the page behind it is redrawn; the block adds its content."""
-    with ui.context.client.content, ui.dialog(value=True).props("persistent") as dialog:
+    """A dialog that stays while the page behind it is redrawn; the block adds its content. Esc closes it.
+
+    It replaces the page's previous dialog, so a double click opens only one.
+    """
+    client = ui.context.client
+    if (previous := client.storage.get("dialog")) is not None and not previous.is_deleted:
+        previous.delete()
+    with client.content, ui.dialog(value=True).props("no-backdrop-dismiss no-route-dismiss") as dialog:
+        client.storage["dialog"] = dialog
         dialog.on("hide", dialog.delete)
         with ui.card().classes("w-full").style("max-width: 36rem"):
             ui.label(title).classes("text-h6 qk-wrap")
@@ -178,7 +192,8 @@ def listing(
 def define_column(field: str, label: str, *, sortable: bool = False, wraps: bool = True) -> dict[str, object]:
     """Returns a column of a table. A narrow window has no headings, and shows the label in each cell instead."""
     style = f"--qk-column: '{label}'" + ("" if wraps else "; white-space: nowrap")
-    return {"name": field, "label": label, "field": field, "align": "left", "sortable": sortable, "style": style}
+    column: dict[str, object] = {"name": field, "label": label, "field": field, "align": "left", "style": style}
+    return column | {"sortable": True, ":sort": _COMPARE} if sortable else column
 
 
 def keep_place(table: ui.table, place: str) -> None:

@@ -85,6 +85,11 @@ class Live[T]:
             ui.label("Waiting for the cluster…").classes("opacity-70")
         ui.timer(TICK_S, self._tick)
 
+    @property
+    def has_result(self) -> bool:
+        """Whether a result is drawn, even a grey one."""
+        return bool(self._shown)
+
     def reload(self) -> None:
         """Reads again now, or when the present read has ended."""
         self._revision = -1

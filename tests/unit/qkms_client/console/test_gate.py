@@ -26,7 +26,7 @@ def browser(gate, host=HOST):
     return httpx.AsyncClient(transport=httpx.ASGITransport(gate), base_url=f"http://{host}")
 
 
-async def test_the_link_opens_the_console_once(gate):
+async def test_the_link_opens_the_console_for_one_browser(gate):
     async with browser(gate) as mine, browser(gate) as another:
         assert (await mine.get("/")).status_code == 403
         entered = await mine.get(gate.link)
@@ -34,6 +34,8 @@ async def test_the_link_opens_the_console_once(gate):
         shown = await mine.get("/keys")
         assert (shown.status_code, shown.text) == (200, "keys")
         assert "frame-ancestors 'none'" in shown.headers["content-security-policy"]
+        again = await mine.get(gate.link)
+        assert (again.status_code, again.headers["location"]) == (303, "/")
         assert (await another.get(gate.link)).status_code == 403
         assert (await another.get("/keys")).status_code == 403
 

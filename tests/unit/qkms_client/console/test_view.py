@@ -8,10 +8,8 @@ from qkms.v1 import qkd_pb2
 from qkms_client.codec import decode
 from qkms_client.console.audit_verification import summarize
 from qkms_client.console.cluster import describe_past
-from qkms_client.console.key_states import name_grade
 from qkms_client.console.view import View
 from qkms_client.errors import Unavailable
-from qkms_client.types import Grade, Key
 from qkms_client.types.access import AuditGap, AuditVerdict
 
 NOW = datetime(2026, 1, 31, tzinfo=UTC)
@@ -45,9 +43,3 @@ def test_logs_are_intact_only_if_no_node_and_no_mutation_is_missing():
     assert summarize({"a": [whole], "b": Unavailable("down")}, members).tone == "warn"
     assert summarize({"a": [with_gap], "b": [whole]}, members).tone == "warn"
     assert summarize({"a": [with_gap], "b": [with_gap]}, members).tone == "bad"
-
-
-def test_a_classical_key_never_has_the_grade_of_its_root():
-    """A node of 0.12.0 reports that grade for it."""
-    key = Key("keys/a", "ED25519", 1, 1, NOW, Grade.UNSPECIFIED, timedelta(0), {}, "", 1, quantum_safe=False)
-    assert name_grade(key, Grade.QKD_PQC) == "CLASSICAL"
