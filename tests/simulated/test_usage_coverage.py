@@ -43,3 +43,15 @@ async def test_a_member_whose_audit_folder_was_rolled_back_does_not_vouch_for_it
     await asyncio.sleep(10)
     [doubt] = (await sim.operator.key_usage("a")).coverage.unknown
     assert f"{host.name} are unknown: it cannot confirm that its audit log is whole" in doubt
+
+
+@simulated(policy="pqc_only")
+async def test_the_figures_are_complete_only_since_a_member_took_its_calls_with_it(sim):
+    await sim.operator.create_key("a")
+    leaving = list_followers(sim)[0]
+    before = (await sim.operator.key_usage("a")).coverage.complete_since
+    await asyncio.sleep(10)
+    await sim.operator.remove_member(leaving)
+    await asyncio.sleep(10)
+    coverage = (await sim.operator.key_usage("a")).coverage
+    assert coverage.complete_since == coverage.removed[leaving] > before

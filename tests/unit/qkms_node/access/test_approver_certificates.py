@@ -68,6 +68,16 @@ def test_approvers_who_renew_daily_stay_quiet_even_if_they_never_connect_otherwi
         assert check(lives, day) == ({}, [])
 
 
+def test_an_approver_who_starts_from_a_copy_is_announced_although_the_original_renews_itself(monkeypatch):
+    lives = Lives(monkeypatch)
+    copy = lives.issue(BOB)
+    first = lives.on(30).renew(copy)
+    second = lives.on(60).renew(first)
+    lives.on(62).use(copy)
+    lives.on(68).use(second)
+    assert "bob expires on 2030-04-01" in check(lives, 70)[0][BOB]
+
+
 def test_short_certificates_are_announced_only_after_their_renewal_is_due(monkeypatch):
     lives = Lives(monkeypatch)
     own = [lives.issue(name, days=30) for name in APPROVERS]

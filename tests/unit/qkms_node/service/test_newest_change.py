@@ -4,6 +4,7 @@ import errno
 import json
 import re
 import threading
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -72,12 +73,40 @@ def test_the_folders_of_the_other_nodes_count_too(config):
     restore(config, {"node-1": -1, "node-2": 7, "node-3": 0, "witness": 9})
     for folders, cause in (
         ({"node-2": 8, "node-3": 9}, "node-3 has later"),
-        ({"node-2": -1}, "unknown .* node-2"),
+        ({"node-2": 9, "node-3": 3}, "node-2 has later"),
+        ({"node-2": -1, "node-3": 9}, "node-3 has later"),
+        ({"node-2": -1, "node-3": 7}, "unknown .* node-2"),
     ):
         with pytest.raises(Refusal) as refusal:
             restore(config, folders)
         assert re.search(cause, refusal.value.message)
         restore(config, folders, ignore_newer_backups=True)
+
+
+def test_an_unreadable_folder_is_unknown_under_another_cluster_name_too(config):
+    new = Deployment(
+        {}, {"node-2": SettingsRecord("", (), "", folder_revision=-1)}, SimpleNamespace(witnesses=set())
+    )
+    with pytest.raises(Refusal) as refusal:
+        require_no_loss(config, new, pb.RestoreReport(cluster_id="lost", revision=7), pb.RestoreOptions())
+    assert "unknown which changes the backup folder of node-2 has" in refusal.value.message
+
+
+@pytest.mark.parametrize(
+    ("name", "may_weaken", "is_accepted", "is_refused"),
+    [
+        ("access", True, False, True),
+        ("access", True, True, False),
+        ("access", False, False, False),
+        ("limits", True, False, False),
+    ],
+)
+def test_only_access_that_may_be_wider_must_be_accepted(config, name, may_weaken, is_accepted, is_refused):
+    report = pb.RestoreReport(cluster_id=config.cluster.id)
+    report.differences.add(name=name, may_weaken=may_weaken, nodes=["node-1"])
+    options = pb.RestoreOptions(accept_differences=is_accepted, ignore_newer_backups=True)
+    with pytest.raises(Refusal) if is_refused else nullcontext():
+        require_no_loss(config, Deployment({}, {}, SimpleNamespace(witnesses=set())), report, options)
 
 
 def write_folder(config, methods, *, cluster="", unrecorded=0):

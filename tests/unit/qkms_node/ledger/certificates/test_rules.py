@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from ledgers.ledger_world import request, seeded
 from ledgers.node_cas import NODE_2, OTHER, ROOT, STOLEN, certificate, form_cluster, give_ca, report, revoke
@@ -147,6 +148,25 @@ def test_the_tokens_and_grants_of_a_revoked_principal_end_from_version_21(versio
     assert set(world.state.grants) == left
     audited = {each["resource"] for each in map(fields_of, world.state.audit) if "revoke_" in each["method"]}
     assert ({"tokens/alice", "grants/alice"} <= audited) == (version == RELEASE_0_13)
+
+
+@pytest.mark.parametrize("is_up_to_now", [True, False])
+def test_a_revocation_ends_what_its_principal_has_given_or_got_until_its_cut_off(is_up_to_now):
+    world = form_cluster(RELEASE_0_14)
+
+    def delegate(name):
+        world.do(c.CreateToken(request(principal="admin"), name, "alice", 10**6))
+        world.do(c.CreateGrant(request(principal="alice"), name, "bob", ("crypto.decrypt",), ("a",), (), 10**6))
+
+    delegate("earlier")
+    cut_off_ms = world.time_ms
+    delegate("later")
+    if is_up_to_now:  # a wrong clock has dated them
+        for table in (world.state.tokens, world.state.grants):
+            table["later"] = replace(table["later"], create_ms=world.time_ms + 10**5)
+        cut_off_ms = world.time_ms + 2
+    revoke(world, principal="alice", issued_before_ms=cut_off_ms)
+    assert set(world.state.tokens) == set(world.state.grants) == (set() if is_up_to_now else {"later"})
 
 
 def test_serial_with_a_principal_spares_other_principals():
