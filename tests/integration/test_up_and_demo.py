@@ -172,7 +172,7 @@ def test_every_step_of_the_demo_succeeds_and_nothing_is_left_behind(tmp_path: Pa
     assert "Every step succeeded." in done.stdout
     assert "every certificate is post-quantum: ML-DSA-65" in done.stdout
     assert "replayed=True" in done.stdout
-    require_shown("../README.md", "qkms", re.sub(r" \([\d.]+ s\)", "", done.stdout))
+    require_shown("../README.md", "On a bad day", re.sub(r" \([\d.]+ s\)", "", done.stdout))
     assert page.read_text().count("cut, then healed") == 2
     assert list(tmp_path.iterdir()) == [page]
     assert members_running(tmp_path) == []
