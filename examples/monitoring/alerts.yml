@@ -310,7 +310,7 @@ groups:
     # Thresholds are those of [qkd.alarms]. Severities: 3 warning, 4 minor, 5 major, 6 critical.
     rules:
       - alert: QkmsLinkDown
-        expr: max by (job, instance, peer, kme) (qkms_link_alarm{alarm=~"kme_unreachable|link_down"}) >= 5
+        expr: max by (job, instance, peer, kme) (qkms_link_alarm{alarm=~"kme_unreachable|kme_error|link_down"}) >= 5
         for: 2m
         labels: {severity: critical}
         annotations:

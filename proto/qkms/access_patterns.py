@@ -137,8 +137,8 @@ def check_key(pattern: str) -> str:
 def fold_denied_keys(actions: Sequence[str], keys: Sequence[str]) -> tuple[str, ...]:
     """Returns the key patterns of a deny rule with key ids in lower case. The rule still denies the same keys.
 
-    Nodes before 0.2.0 compare case, and have only ids in lower case. Patterns that can match SAE pairs are also
-    kept as they are.
+    A deny is stored in this one spelling, so that setup files and edits can be compared with it. Patterns that can
+    match SAE pairs are also kept as they are.
     """
     matched = frozenset[str]().union(*map(match_actions, actions))
     folded = []

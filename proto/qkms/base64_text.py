@@ -12,7 +12,7 @@ _TO_STANDARD = str.maketrans("-_", "+/")
 def decode_standard(text: str) -> bytes:
     """Decodes padded base64. Raises ValueError.
 
-    Padding after a complete group, as in `AAAA=`, is ignored, because nodes on Python 3.11 have accepted it.
+    Padding after a complete group, as in `AAAA=`, is ignored, because old journals must replay as they did.
     """
     digits = text.rstrip("=")
     is_complete = bool(digits) and len(digits) % 4 == 0

@@ -4,14 +4,14 @@ import re
 
 from qkms.sentences import Text
 
-OLDEST_RELEASE = "0.12.0"
-OLDEST = 20
+OLDEST_RELEASE = "0.13.0"
+OLDEST = 21
 """The cluster version of that release."""
 
 
 def is_old_release(release: str) -> bool:
     """Whether a node's release, as its status names it, is before OLDEST_RELEASE."""
-    return re.match(r"0\.(\d|1[01])\.", release) is not None
+    return re.match(r"0\.(\d|1[0-2])\.", release) is not None
 
 
 def describe_too_old(node: str) -> Text:

@@ -224,9 +224,9 @@ def test_an_interrupted_upgrade_finishes_and_no_call_has_failed(site, service):
 
 
 def test_a_node_that_reports_another_release_fails_the_run_and_old_leftovers_are_repaired(site, service):
-    site.run(f"sudo sed -i 's/^Version:.*/Version: 0.12.0/' {PACKAGES}/qkms-*/METADATA", on=3)
+    site.run(f"sudo sed -i 's/^Version:.*/Version: 0.13.0/' {PACKAGES}/qkms-*/METADATA", on=3)
     output = site.play("upgrade", RESTART, "--limit=node-3", fails=True)
-    assert "node-3 reports qkms 0.12.0" in read_failures(output)
+    assert "node-3 reports qkms 0.13.0" in read_failures(output)
     site.run(f"cd {PACKAGES}; sudo cp -r qkms-*.dist-info qkms-0.9.0.dist-info", on=3)
     assert list_changed(site.play("upgrade")) == ["node-3"]
     assert "qkms-0.9.0" not in site.run(f"ls {PACKAGES}", on=3)

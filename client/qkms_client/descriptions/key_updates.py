@@ -23,7 +23,7 @@ def list_dropped_labels(key: Key, labels: Mapping[str, str]) -> list[str]:
 
 def is_due_at_once(key: Key, period: timedelta | None, now: datetime) -> bool:
     """Whether a new rotation period would begin a rotation at once, because the primary version is older."""
-    since = key.primary_time or key.create_time  # a node of 0.12.0 tells only the latter
+    since = key.primary_time
     return bool(
         period and period != key.rotation_period and key.primary_version and since and since + period <= now
     )

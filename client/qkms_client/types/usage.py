@@ -52,7 +52,7 @@ class Coverage:
         complete_since: The result has every call of the cluster from this time on, and perhaps earlier ones. It is
             None if `unknown` is not empty.
         members: The members that serve keys.
-        unknown: A sentence for each member whose calls are unknown, as when it is down or runs 0.12.0.
+        unknown: A sentence for each member whose calls are unknown, as when it is down.
         removed: The members that were removed with their figures, each with a time by which that had happened.
     """
 

@@ -16,7 +16,6 @@ MAX_LAG = timedelta(seconds=5)
 MAX_BEHIND = 1_000
 """The same in log entries, for a member that only the leader reports on."""
 """Part of the warning of a voter whose disk may lack entries."""
-AWAITS_RESTORE = "serves no keys until a backup is restored"
 """Part of the warning of a node with `cluster.await_restore`."""
 _EXPIRED = "its certificate has expired"
 """Part of the error of a connection to such a node."""
@@ -136,7 +135,7 @@ def find_leader_behind_witness(found: Survey) -> tuple[str, MemberState] | None:
 
 def awaits_restore(status: NodeStatus) -> bool:
     """Whether a node refuses calls for keys until a backup is restored."""
-    return any(AWAITS_RESTORE in warning for warning in status.warnings)
+    return any(each.code == "awaiting-restore" for each in status.findings)
 
 
 def is_superseded(status: NodeStatus) -> bool:

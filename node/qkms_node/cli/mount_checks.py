@@ -1,11 +1,10 @@
 """The part of `qkms-node check` about the folders for backups and archives, which are often network mounts."""
 
 import os
-import threading
 from collections.abc import Iterator
 from pathlib import Path
-from queue import Empty, SimpleQueue
 
+from qkms.detached import start_detached
 from qkms.fs import lookup
 from qkms.fs.disks import Disks
 from qkms_node.cli.unit import read_setting
@@ -19,12 +18,12 @@ USUAL_MOUNT = Path("/mnt/backups")
 def find_folder_warnings(config: Config) -> Iterator[str]:
     """Yields a warning for each folder that this user cannot write. A mount that hangs does not stop it."""
     for field, folder in _list_folders(config):
-        result: SimpleQueue[str] = SimpleQueue()
-        threading.Thread(target=_probe, args=(folder, result), daemon=True).start()
         try:
-            problem = result.get(timeout=PATIENCE_S)
-        except Empty:
+            problem = start_detached(_explain_unwritable, folder).result(PATIENCE_S)
+        except TimeoutError:
             problem = f"has not responded for {PATIENCE_S:.0f} s; check its mount"
+        except OSError as error:
+            problem = f"cannot be used: {error.strerror}; check its mount, which must admit the node's user"
         if problem:
             yield f"{field}: {folder} {problem}"
 
@@ -54,13 +53,6 @@ def _list_folders(config: Config) -> Iterator[tuple[str, Path]]:
         yield "audit.archive_dir", config.audit.archive_dir
     if config.backup is not None:
         yield "backup.dir", config.backup.dir
-
-
-def _probe(folder: Path, result: SimpleQueue[str]) -> None:
-    try:
-        result.put(_explain_unwritable(folder))
-    except OSError as error:
-        result.put(f"cannot be used: {error.strerror}; check its mount, which must admit the node's user")
 
 
 def _explain_unwritable(folder: Path) -> str:

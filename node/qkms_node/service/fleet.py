@@ -47,8 +47,8 @@ class Fleet:
     def _has_root(self, peer: MemberView) -> bool:
         """Whether a peer responds, is unsealed, and holds the active root.
 
-        The ledger only knows that the peer once confirmed the root, so the peer's report must agree. Nodes before
-        0.2.0 send no report, and for them the ledger decides.
+        The ledger only knows that the peer once confirmed the root, so the peer's report must agree. Until it has
+        sent one, the ledger decides.
         """
         if not peer.connected or self.reports.may_hang(peer.node_id) or not peer.holds_root:
             return False

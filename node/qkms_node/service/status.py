@@ -79,8 +79,8 @@ class Diagnostics:
     Attributes:
         waiting: Returns what the root epochs are waiting for.
         audit_failure: Returns why the audit fails.
-        warnings: Returns findings that clients of earlier releases also get, as plain texts.
-        notices: Returns findings that those clients do not get, because they have no names for them.
+        warnings: Returns findings that are also in the field `warnings`, as plain texts.
+        notices: Returns the other findings, which would make scripts that check that field raise an alarm.
     """
 
     waiting: Callable[[], str]

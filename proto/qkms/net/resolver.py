@@ -1,7 +1,6 @@
 """Looks up host names, also with a time limit, which the system's resolver does not offer."""
 
 import socket
-import threading
 import time
 from concurrent.futures import Future
 from contextlib import suppress
@@ -9,6 +8,7 @@ from ipaddress import ip_address
 from typing import Any
 
 from qkms import system
+from qkms.detached import start_detached
 
 KEEP_S = 60.0
 """How long a look-up serves further callers, if those before them have given up."""
@@ -41,22 +41,14 @@ def resolve_within(host: str, port: int, timeout_s: float) -> list[SocketAddress
     now = time.monotonic()
     begun, found = _unclaimed.get((host, port), (now, None))
     if found is None or now - begun > KEEP_S:
-        found = Future()
-        _unclaimed[host, port] = now, found
         try:
-            threading.Thread(target=_look_up, args=(host, port, found), name="qkms-resolver", daemon=True).start()
+            found = start_detached(resolve, host, port)
         except RuntimeError:  # no thread starts while the interpreter exits
-            _look_up(host, port, found)
+            return resolve(host, port)
+        _unclaimed[host, port] = now, found
     try:
         found.exception(timeout_s)
     except TimeoutError:
         raise TimeoutError(f"the resolver has not answered for {host}") from None
     _unclaimed.pop((host, port), None)
     return list(found.result())
-
-
-def _look_up(host: str, port: int, found: Future[list[SocketAddress]]) -> None:
-    try:
-        found.set_result(resolve(host, port))
-    except Exception as error:
-        found.set_exception(error)

@@ -50,14 +50,6 @@ def measure_memory() -> int:
         return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
-def count_cores() -> int:
-    """Returns on how many cores this process may run."""
-    if sys.platform == "linux":
-        return len(os.sched_getaffinity(0))
-    else:  # noqa: RET505
-        return os.cpu_count() or 1
-
-
 def raise_open_files_limit() -> None:
     """Allows as many open files as the system permits. Programs start with 1,024 on Linux, and 256 on macOS."""
     if sys.platform != "win32":

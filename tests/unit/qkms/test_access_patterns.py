@@ -127,7 +127,7 @@ def test_allow_that_works_in_part_is_reported_but_valid(rule):
         ("*", ["*Paris"], ("*Paris", "*paris")),
     ],
 )
-def test_deny_is_folded_for_older_nodes_except_for_saes(action, given, stored):
+def test_deny_is_stored_in_lower_case_except_for_saes(action, given, stored):
     assert patterns.fold_denied_keys([action], given) == stored
 
 

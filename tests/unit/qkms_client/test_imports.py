@@ -79,9 +79,3 @@ def test_the_commands_for_files_load_no_other_service(environment, tmp_path):
         loaded = list_modules(QKMS, *command, environment=environment)
         assert loaded & (NEVER_NEEDED | OTHER_SERVICES) == {"qkms_client.age"}
     assert (tmp_path / "card").read_text() == "4111"
-
-
-def test_the_main_module_still_has_the_audit_command():
-    from qkms_client.cli.main import audit
-
-    assert audit.name == "audit"

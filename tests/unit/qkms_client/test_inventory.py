@@ -3,7 +3,6 @@
 import asyncio
 import csv
 import json
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
@@ -17,7 +16,6 @@ from qkms.crypto.classical import is_classical
 from qkms_client import Algorithm, AsyncClient, Client, Grade, Rule, errors
 from qkms_client.cli.output import print_json_array
 from qkms_client.descriptions.inventory import COLUMNS, protect_text
-from qkms_client.flows.keys.selection import Selection
 from qkms_client.types.algorithms import WITH_PUBLIC_KEY
 
 pytestmark = pytest.mark.node
@@ -92,12 +90,6 @@ def test_filters_select_by_tenant_label_and_age_of_the_primary_version(kms, qkms
     assert "TENANT_NOT_FOUND" in qkms("keys", "list", "--tenant", f"{name}y", "--breaks-rules", code=3).stderr
     kms.create_tenant(f"{name}y")
     assert qkms("keys", "list", "--tenant", f"{name}y", "--json").stdout.strip() == "[]"
-
-
-def test_an_unknown_age_does_not_count_as_young(kms, name):
-    of_old_node = replace(kms.create_key(name), primary_time=None)
-    with pytest.raises(errors.UpgradeRequired):
-        Selection.of("", DAY, (), breaks_rules=False, overdue=False).matches(of_old_node)
 
 
 def test_csv_and_a_pipe_have_every_column(kms, qkms, name):

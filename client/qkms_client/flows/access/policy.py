@@ -13,7 +13,6 @@ from qkms_client.codec import decode_access as decode
 from qkms_client.codec.decode import header
 from qkms_client.codec.issuers import decode_issuer
 from qkms_client.consistency import Consistency, duration
-from qkms_client.errors import UpgradeRequired
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow
 from qkms_client.types import access as t
@@ -68,21 +67,12 @@ def change_tenant(
     labels: Iterable[str] | None,
     timeout: float | None,
 ) -> Flow[t.Tenant]:
-    """Creates or updates a tenant with these rules, where None leaves a rule out of the request.
-
-    A node of 0.12.0 drops the rules and makes the rest of the change. This flow then raises UpgradeRequired.
-    """
+    """Creates or updates a tenant with these rules, where None leaves a rule out of the request."""
     if period is not None:
         request.max_rotation_period.CopyFrom(duration(period))
     if labels is not None:
         request.required_labels.CopyFrom(pb.LabelNames(names=labels))
-    made = yield from change(shared, TENANTS, request, response, timeout)
-    if (period and not made.max_rotation_period) or (request.required_labels.names and not made.required_labels):
-        raise UpgradeRequired(
-            f"{made.name} was stored without its rules for keys, because the node runs an older release; "
-            "upgrade every node, and then set the rules by an update"
-        )
-    return made
+    return (yield from change(shared, TENANTS, request, response, timeout))
 
 
 def delete(shared: SharedState, request: Message, response: type[Message], timeout: float | None) -> Flow[bool]:

@@ -3,10 +3,8 @@
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 
-from qkms.oldest_release import describe_too_old
 from qkms.v1 import audit_pb2 as pb
 from qkms_client.codec import decode_access as decode
-from qkms_client.errors import UpgradeRequired
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditGap
@@ -61,6 +59,4 @@ def _may_overlap(gap: AuditGap, start: datetime | None, end: datetime | None) ->
 def _fetch_gaps(shared: SharedState, node: str, timeout: float | None) -> Flow[Sequence[AuditGap]]:
     request = pb.GetAuditHeadRequest(find_missing=True)
     response = yield from call(shared, request, pb.GetAuditHeadResponse, timeout=timeout, only=node)
-    if not response.HasField("missing"):  # its silence does not mean that no record is missing
-        raise UpgradeRequired(describe_too_old(node))
     return decode.audit_gaps(response.missing)

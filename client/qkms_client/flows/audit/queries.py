@@ -10,7 +10,6 @@ from qkms.v1 import audit_pb2 as pb
 from qkms_client.codec import decode_access as decode
 from qkms_client.codec.mapping import time as decode_time
 from qkms_client.consistency import Consistency
-from qkms_client.errors import UpgradeRequired
 from qkms_client.transport.calls.call import SharedState, call
 from qkms_client.transport.flow import Flow
 from qkms_client.types import access as t
@@ -68,15 +67,9 @@ class Undecided:
 
     earlier_release: datetime | None = None
     counted: datetime | None = None
-    lacks_versions: bool = False
 
-    def note(self, wanted: pb.AuditFilter, response: pb.QueryAuditResponse) -> None:
-        """Takes note of a page. Raises UpgradeRequired if the node has ignored a part of the filter."""
-        if not response.HasField("undecided"):
-            if wanted.credential:
-                node = response.header.node_id
-                raise UpgradeRequired(f"{node} runs a release before 0.13.0, which cannot search for a credential")
-            self.lacks_versions |= "/versions/" in wanted.resource
+    def note(self, response: pb.QueryAuditResponse) -> None:
+        """Takes note of a page."""
         times = response.undecided
         self.earlier_release = _pick_later(self.earlier_release, decode_time(times.earlier_release_time))
         self.counted = _pick_later(self.counted, decode_time(times.counted_time))
@@ -84,8 +77,6 @@ class Undecided:
     def describe(self, node: str) -> Iterator[str]:
         """Yields a sentence for each kind of such records."""
         advice = "search for the key or the principal instead"
-        if self.lacks_versions:
-            yield f"{node} runs a release before 0.13.0, whose calls name no version; {advice}"
         if self.earlier_release:
             yield (
                 f"{node} has calls up to {self.earlier_release.isoformat(timespec='seconds')} that may match, but "
@@ -121,7 +112,7 @@ def audit_page(
     request.chain = chain.value  # type: ignore[assignment]
     response = yield from call(shared, request, pb.QueryAuditResponse, timeout=timeout, only=node)
     if undecided is not None and chain is t.AuditChain.CALLS:
-        undecided.note(wanted, response)
+        undecided.note(response)
     records = list(map(decode.audit_record, response.records))
     return records, response.next_page_token, response.header.node_id
 

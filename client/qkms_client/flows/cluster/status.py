@@ -114,7 +114,7 @@ def rotate_root(
 
 
 def require_supported(shared: SharedState, node: str | None, timeout: float | None) -> Flow[None]:
-    """Raises UpgradeRequired before a change that a node before 0.12.0 may carry out in a harmful way.
+    """Raises UpgradeRequired before a change that a node before 0.13.0 may carry out in a harmful way.
 
     A caller that may not read the status is not held up, because the change does not need that permission.
     """

@@ -6,7 +6,6 @@ from datetime import UTC, datetime, timedelta
 from typing import Self
 
 from qkms.key_ids import tenant_of
-from qkms_client.errors import UpgradeRequired
 from qkms_client.types import Key, KeyRotation, KeyState
 
 OVERDUE = timedelta(minutes=10)
@@ -57,9 +56,4 @@ def is_overdue(key: Key) -> bool:
 
 
 def _is_older(key: Key, time: datetime) -> bool:
-    if key.primary_version and not key.primary_time and not key.delete_time:
-        raise UpgradeRequired(
-            f"the node does not tell since when the primary version of {key.name} is in use, because it runs an "
-            "older release; upgrade every node, or list the keys without selecting by age"
-        )
     return key.primary_time is not None and key.primary_time < time

@@ -140,7 +140,7 @@ class CertificateCallers(Callers):
     def _forget_callers(self) -> None:
         self._known.clear()
         self._known_bytes = 0
-        _locate.cache_clear()
+        _add_host.cache_clear()
 
     def _end_untrusted_streams(self) -> None:
         for deadline, caller in self._streams.items():
@@ -188,8 +188,13 @@ class CertificateCallers(Callers):
         return Caller("rpc", read_name(), expires_s=expires_s)
 
 
-@lru_cache(maxsize=MAX_CACHED)
 def _locate(caller: Caller, peer: str) -> Caller:
+    """Adds the peer's address. The port stays out of the cache, because each connection has another."""
+    return _add_host(caller, peer[: peer.rfind(":") + 1])
+
+
+@lru_cache(maxsize=MAX_CACHED)
+def _add_host(caller: Caller, peer: str) -> Caller:
     return add_address(caller, split_peer(peer)[0])
 
 

@@ -25,7 +25,7 @@ from qkms_node.ledger.commands import (
     UpdateRole,
     UpdateTenant,
 )
-from qkms_node.ledger.members.cluster_version import RELEASE_0_4, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_14, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.state import Refusal, State
@@ -57,7 +57,8 @@ def update_policy(state: State, command: UpdatePolicy) -> Outcome:
     """Replaces a policy's description and rules."""
     old = find_record("policies", state.policies, command.policy_id)
     require_revision("policies", command.policy_id, old.revision, command.expected_revision)
-    _require_understood(old, command)
+    if cluster_version(state) < RELEASE_0_14:
+        _require_understood(old, command)
     record = replace(
         old,
         description=command.description,
@@ -272,11 +273,7 @@ def _find_limit(state: State) -> int:
 
 
 def _require_understood(old: PolicyRecord, command: UpdatePolicy) -> None:
-    """Refuses an update in which an old client may have turned an `own_keys` rule into a deny.
-
-    Clients before 0.2.0 read such a rule as a deny, and would write that deny back with their next edit. So the
-    update may not add a deny with the same actions and keys as an existing `own_keys` rule.
-    """
+    """Refuses an update that turns an `own_keys` rule into a deny, as the journals of earlier releases do."""
     misread = [_fold(rule) for rule in old.rules if rule.own_keys]
     for number, rule in enumerate(command.rules):
         if rule.effect == "deny" and rule not in old.rules and _fold(rule) in misread:

@@ -19,8 +19,6 @@ from qkms.findings import Report
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import MarkBranch
 from qkms_node.ledger.history.marks import read_branch
-from qkms_node.ledger.members.cluster_version import RELEASE_0_6, cluster_version
-from qkms_node.ledger.state import State
 from qkms_node.service.backups.folder import BackupFolder
 from qkms_node.service.backups.segment_folder import SegmentFolder
 from qkms_node.service.backups.series import Series, list_own_series
@@ -33,8 +31,6 @@ log = structlog.get_logger(__name__)
 
 HOLD_S = 3.0
 """How long a file waits for this node's mark. A node without a quorum must still write what it has."""
-UPGRADE_MS = 60_000
-"""For this long after its start, a node expects that the cluster version may rise to one with marks."""
 _RETRY_S = 0.2
 
 _Files = dict[Path, tuple[Series, Place]]
@@ -75,14 +71,12 @@ class Branching:
         """Returns the other branches that the last survey found."""
         return list_branches([place for _, place in self._list_foreign().values()])
 
-    def list_marks_since_start(self) -> tuple[Mark, ...] | None:
-        """Returns the mark of this node's start and all later marks; None if the cluster version has no marks.
+    def list_marks_since_start(self) -> tuple[Mark, ...]:
+        """Returns the mark of this node's start and all later marks.
 
         This node may be a clone. A file that has none of these marks may then have been written by production.
         """
         with self._store.view() as state:
-            if not _has_marks(state):
-                return None
             return tuple(dropwhile(lambda mark: mark.id != self._start.mark_id, read_branch(state).marks))
 
     def list_warnings(self) -> Iterator[Report]:
@@ -103,20 +97,18 @@ class Branching:
     async def mark_start(self) -> None:
         """Puts this start into the ledger as soon as the cluster allows it. Runs forever."""
         while not self._is_marked.is_set():
-            if await self._store.wait_for(_has_marks, 3600):
-                try:
-                    await self._proposer.execute(self._start)
-                except QkmsError:
-                    await asyncio.sleep(_RETRY_S)
-                else:
-                    self._is_marked.set()
+            if not await self._store.wait_for(lambda state: bool(state.members), 3600):
+                continue
+            try:
+                await self._proposer.execute(self._start)
+            except QkmsError:
+                await asyncio.sleep(_RETRY_S)
+            else:
+                self._is_marked.set()
         await asyncio.Event().wait()
 
     async def wait_for_mark(self) -> bool:
         """Gives the mark of this start up to HOLD_S to be committed. Returns False if it is still expected."""
-        with self._store.view() as state:
-            if not _has_marks(state) and self._now_ms() - self._start.since_ms > UPGRADE_MS:
-                return True
         with suppress(TimeoutError):
             async with asyncio.timeout(HOLD_S):
                 await self._is_marked.wait()
@@ -188,13 +180,9 @@ class Branching:
         """
         with self._store.view() as state:
             own = read_branch(state)
-            if not _has_marks(state) or any(mark not in other.marks for mark in own.forks):
+            if any(mark not in other.marks for mark in own.forks):
                 return
         # All nodes of this side derive the same id, so that they add one mark between them.
         both = b"/".join(b"".join(mark.id for mark in branch.marks) for branch in (own, other))
         mark_id = hashlib.sha256(both).digest()[:ID_BYTES]
         await self._proposer.execute(MarkBranch(mark_id, is_fork=True, since_ms=self._now_ms()))
-
-
-def _has_marks(state: State) -> bool:
-    return cluster_version(state) >= RELEASE_0_6

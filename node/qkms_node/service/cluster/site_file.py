@@ -2,8 +2,8 @@
 
 A node must know that to connect, and to get the ledger from a member that it can trust.
 
-The file is next to the member file, and separate from it because older releases refuse unknown fields there.
-It matters only until the node has caught up.
+The file is next to the member file. It matters only until the node has caught up, so unlike that file, it may be
+damaged or deleted.
 """
 
 from pathlib import Path

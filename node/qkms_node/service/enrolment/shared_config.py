@@ -66,7 +66,7 @@ def _describe_origin(member: MemberRecord, *, witness: bool = False, same_site: 
 
 
 def _describe_cluster(members: list[MemberRecord], topology: Topology) -> dict[str, Any]:
-    """Returns the members and the declared topology. If nothing is declared, an older release can read it."""
+    """Returns the members and the declared topology."""
     declaration = topology.declaration
     described: dict[str, Any] = {
         "members": [

@@ -22,7 +22,6 @@ from qkms.sentences import Text
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.ledger.members.cluster_version import RELEASE_0_13, cluster_version
 from qkms_node.ledger.state import State
 from qkms_node.pki.csr import node_uri
 from qkms_node.pki.node_ca import NodeCa
@@ -147,7 +146,7 @@ class Signing:
     def _is_listed(self, state: State) -> bool:
         ca_key = self.find_intermediate()
         settings = state.member_settings.get(self._node_id)
-        return not ca_key or cluster_version(state) < RELEASE_0_13 or bool(settings and ca_key in settings.cas)
+        return not ca_key or bool(settings and ca_key in settings.cas)
 
     def _admit(self, principal: str, node_id: str) -> None:
         self._guard.require(principal, ACTION)

@@ -212,7 +212,7 @@ class WorkQueue:
 
 def usable_cores(quota_file: Path = Path("/sys/fs/cgroup/cpu.max")) -> int:
     """The cores of this process, within its container's quota: exceeding that would suspend Raft as well."""
-    cores = system.count_cores()
+    cores = os.process_cpu_count() or 1
     with suppress(OSError, ValueError):  # no such file, or "max"
         quota, period = quota_file.read_text().split()
         return min(cores, math.ceil(int(quota) / int(period)))

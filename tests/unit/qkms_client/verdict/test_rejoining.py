@@ -2,13 +2,14 @@
 
 import pytest
 
+from qkms.findings import Report
 from qkms_client import NodeFinding
 from qkms_client.cli.commands.cluster.can_restart import _list_reasons
 from qkms_client.types import LinkState, NodeStatus
 from qkms_client.verdict.judge import judge
-from qkms_client.verdict.members import AWAITS_RESTORE, survey
+from qkms_client.verdict.members import survey
 from sdk_rigs.statuses import NOW, DescribedNode, change, respond
-from sdk_rigs.verdicts import CALLER, at, describe_link
+from sdk_rigs.verdicts import CALLER, at, describe_link, send
 
 SITES = {"e1": "east", "w1": "west", "w2": "west"}
 FAR = {"e1": ("w1", "w2"), "w1": ("e1",), "w2": ("e1",)}
@@ -95,7 +96,8 @@ def test_the_profile_of_another_cluster_is_noticed():
 
 def test_a_cluster_that_awaits_its_restore_has_nothing_to_lose():
     waiting = {
-        node: change(each, warnings=(f"this cluster {AWAITS_RESTORE}",)) for node, each in describe().items()
+        node: change(each, findings=send(Report("awaiting-restore", "it waits")))
+        for node, each in describe().items()
     }
     assert ask("e1", waiting, {}) == ""
 

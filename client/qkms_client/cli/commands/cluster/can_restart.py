@@ -37,7 +37,7 @@ def can_restart(
     Run it before each restart or upgrade of a node. The cluster must be able to take a node failure, and the node
     must be able to open its roots again. Where raft.link_keys is require_qkd, both ends of each of its links must
     report that they would get a QKD key now. A node that is down has nothing to lose, nor has a cluster that
-    awaits its restore. A cluster before 0.12.0 gets a no, because it must upgrade to that release first.
+    awaits its restore. A cluster before 0.13.0 gets a no, because it must upgrade to that release first.
 
     The exit code is 0 only for yes. It is 3 for no, and 4 if no node responds.
 
