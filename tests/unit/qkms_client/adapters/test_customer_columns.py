@@ -394,6 +394,8 @@ def test_alembic_creates_the_check_and_batch_mode_keeps_it(kms, prefix, engine):
     db.add(*ROWS)
     with pytest.raises(DBAPIError, match="ck_email_customer"):
         db.run("UPDATE users SET customer_id = 3")
+    checks = [each["sqltext"] for each in sa.inspect(engine).get_check_constraints("users")]
+    assert sum(">= 77" in each for each in checks) == 2
 
 
 @both
