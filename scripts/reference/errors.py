@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from scripts.reference.markdown import code, inline, table
 from scripts.reference.source import describe_attribute
 
-from qkms_client.cli.failure import EXIT_CODES, exit_code
+from qkms_client.cli.printing.failure import EXIT_CODES, exit_code
 from qkms_client.errors import BY_REASON, Category, QkmsError, Retryable
 from qkms_node.api.errors import STATUS
 

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from qkms_client.cli.failure import REFUSED, UNTRUSTED
+from qkms_client.cli.printing.failure import REFUSED, UNTRUSTED
 from qkms_dev.cluster.waits import NotYet, wait_for
 from runbooks.runbook_cluster import NODES, open_runbook_cluster
 from runbooks.walkthrough import by_hand, read_blocks, require_shown

@@ -13,7 +13,7 @@ import tomli_w
 
 from hsms import softhsm
 from qkms_client import MemberRole
-from qkms_client.cli.failure import DONE_UNSEEN
+from qkms_client.cli.printing.failure import DONE_UNSEEN
 from runbooks.runbook_cluster import open_runbook_cluster
 from runbooks.typed_joins import join, replace_while_joining
 from runbooks.walkthrough import by_hand, read_blocks, split_commands

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from qkms_client import Client
-from qkms_client.cli.failure import REFUSED
+from qkms_client.cli.printing.failure import REFUSED
 from qkms_client.errors import ActivationTooEarly
 from qkms_dev.cluster.waits import NotYet, wait_for
 from runbooks.documented_commands import ROOT

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from deployments.installed_programs import BIN
-from qkms_client.cli.failure import REFUSED
+from qkms_client.cli.printing.failure import REFUSED
 from runbooks.walkthrough import Shell, by_hand, read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -8,7 +8,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from deployments.installed_programs import BIN
-from qkms_client.cli.failure import REFUSED
+from qkms_client.cli.printing.failure import REFUSED
 from real_clusters import released
 from runbooks.walkthrough import Shell, read_blocks
 

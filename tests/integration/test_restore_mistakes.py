@@ -10,7 +10,7 @@ import pytest
 from deployments.installed_programs import BIN
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc
 from qkms_client import load_profile
-from qkms_client.cli.failure import REFUSED
+from qkms_client.cli.printing.failure import REFUSED
 from runbooks.typed_joins import find_join
 from runbooks.walkthrough import Shell
 

@@ -16,7 +16,7 @@ import pytest
 from other_servers.other_programs import program
 from other_servers.vault_server import Vault
 from qkms_client import Client, errors
-from qkms_client.cli.failure import REFUSED
+from qkms_client.cli.printing.failure import REFUSED
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from real_clusters import released

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from qkms_client.cli.failure import REFUSED, UNAVAILABLE
+from qkms_client.cli.printing.failure import REFUSED, UNAVAILABLE
 from runbooks.runbook_cluster import NODES, open_runbook_cluster
 from runbooks.typed_joins import join, replace_while_joining
 from runbooks.walkthrough import by_hand, read_blocks, require_shown

@@ -18,7 +18,7 @@ from qkms.pki.authority import Authority, Subject, read_certificates
 from qkms.pki.chains import is_issued_by, to_pem
 from qkms.pki.leaf import authority_key_id
 from qkms_client import Client, load_profile
-from qkms_client.cli.failure import REFUSED
+from qkms_client.cli.printing.failure import REFUSED
 from qkms_client.transport.identity.renewal import renew
 from qkms_dev.cluster.waits import patient
 from qkms_node.ledger.members.cluster_version import SUPPORTED

@@ -7,7 +7,7 @@ import pytest
 
 from qkms_chaos.simulation.cluster.cluster import OPERATOR
 from qkms_client import AuditChain
-from qkms_client.console.audit_search import AuditSearch
+from qkms_client.console.audit.search import AuditSearch
 from simulations.directed import list_followers, simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

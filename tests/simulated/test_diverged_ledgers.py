@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
-from qkms_client.console.monitor import POLL_INTERVAL_S, Monitor
+from qkms_client.console.polling.monitor import POLL_INTERVAL_S, Monitor
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import Level, judge
 from qkms_node.ledger.commands import DisableKey

@@ -8,8 +8,8 @@ import pytest
 
 from qkms.cli.parameters import DiskPath, Duration
 from qkms.durations import UNIT_SECONDS
+from qkms_client.cli.asking.periods import DAY_S, Period
 from qkms_client.cli.options import ConsistencyType, FileName
-from qkms_client.cli.periods import DAY_S, Period
 from runbooks.documented_commands import GROUPS
 
 TIME_WORDS = re.compile(

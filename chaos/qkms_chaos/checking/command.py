@@ -9,7 +9,7 @@ from qkms.cli.parameters import Duration, describe_input
 from qkms_chaos.checking.history import HistoryInvalid, parse
 from qkms_chaos.checking.invariants import check_history
 from qkms_chaos.checking.linearizability import BUDGET
-from qkms_client.cli.data import read_data
+from qkms_client.cli.files.data import read_data
 from qkms_client.cli.options import FileName
 
 EXIT_BROKEN = 1

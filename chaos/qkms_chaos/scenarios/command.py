@@ -27,7 +27,7 @@ from qkms_chaos.scenarios.saved import HISTORY
 from qkms_chaos.scenarios.scenario import Scenario
 from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.faulted import FaultedRun
-from qkms_client.cli.data import read_data
+from qkms_client.cli.files.data import read_data
 from qkms_client.cli.options import FileName
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.layout import LayoutError

@@ -13,16 +13,16 @@ from click.core import ParameterSource
 from qkms.cli.loading import load_module
 from qkms.cli.parameters import DiskPath, Duration, Name, respell
 from qkms.durations import parse_duration
-from qkms_client.cli.effects import effects
-from qkms_client.cli.output import warn
+from qkms_client.cli.asking.periods import Period
+from qkms_client.cli.clients.effects import effects
 from qkms_client.cli.pairs import literal_option
-from qkms_client.cli.periods import Period
+from qkms_client.cli.printing.output import warn
 from qkms_client.types.enums import GRADES
 
 if TYPE_CHECKING:
-    from qkms_client.cli.command_client import CommandClient
-    from qkms_client.cli.crypto_client import CryptoClient
-    from qkms_client.cli.file_client import FileClient
+    from qkms_client.cli.clients.command_client import CommandClient
+    from qkms_client.cli.clients.crypto_client import CryptoClient
+    from qkms_client.cli.clients.file_client import FileClient
     from qkms_client.consistency import Consistency
     from qkms_client.profile import Profile
 
@@ -44,17 +44,19 @@ class Settings:
 
     def client(self) -> CommandClient:
         """Creates the client for this command. Raises ProfileInvalid."""
-        kind: type[CommandClient] = load_module("qkms_client.cli.command_client").CommandClient  # loads gRPC
+        kind: type[CommandClient] = load_module(
+            "qkms_client.cli.clients.command_client"
+        ).CommandClient  # loads gRPC
         return kind(self.load_profile(), effects())
 
     def crypto_client(self) -> CryptoClient:
         """Like `client`, for a command that only uses a key. It starts faster."""
-        kind: type[CryptoClient] = load_module("qkms_client.cli.crypto_client").CryptoClient
+        kind: type[CryptoClient] = load_module("qkms_client.cli.clients.crypto_client").CryptoClient
         return kind(self.load_profile())
 
     def file_client(self) -> FileClient:
         """Like `crypto_client`, for a command that encrypts or decrypts a file."""
-        kind: type[FileClient] = load_module("qkms_client.cli.file_client").FileClient
+        kind: type[FileClient] = load_module("qkms_client.cli.clients.file_client").FileClient
         return kind(self.load_profile())
 
     def load_profile(self) -> Profile:

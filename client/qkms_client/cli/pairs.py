@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from qkms_client.cli.output import warn
+from qkms_client.cli.printing.output import warn
 from qkms_client.descriptions.pairs import describe_doubt
 
 _LITERAL = f"{__name__}.literal"

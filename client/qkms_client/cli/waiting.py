@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import click
 
-from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_lines
+from qkms_client.cli.printing.failure import UNAVAILABLE
+from qkms_client.cli.printing.output import print_lines
 from qkms_client.errors import QkmsError
 
 WAIT_S = 60.0

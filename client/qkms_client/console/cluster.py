@@ -5,12 +5,12 @@ from datetime import UTC, datetime
 
 from nicegui import ui
 
-from qkms_client.console import charts
-from qkms_client.console.charts import Curve, Panel
-from qkms_client.console.layout import heading, listing, page_layout, shown
-from qkms_client.console.live import Live, follow
-from qkms_client.console.monitor import Monitor
-from qkms_client.console.view import NOT_RESPONDING, View
+from qkms_client.console.frame import charts
+from qkms_client.console.frame.charts import Curve, Panel
+from qkms_client.console.frame.layout import heading, listing, page_layout, shown
+from qkms_client.console.frame.live import Live, follow
+from qkms_client.console.polling.monitor import Monitor
+from qkms_client.console.polling.view import NOT_RESPONDING, View
 from qkms_client.descriptions.roots import name_epochs
 from qkms_client.errors import Category, QkmsError
 from qkms_client.types import HistoryCause, Member, NodeStatus, Role

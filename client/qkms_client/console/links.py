@@ -2,13 +2,14 @@
 
 from nicegui import ui
 
-from qkms_client.console import charts, drawing
-from qkms_client.console.address import get_address
-from qkms_client.console.charts import Curve, Panel
-from qkms_client.console.layout import PAGE, define_column, keep_place, listing, page_layout, problem, shown
-from qkms_client.console.live import follow
-from qkms_client.console.monitor import Monitor
-from qkms_client.console.view import Pair, View, name_pair, to_pair
+from qkms_client.console import drawing
+from qkms_client.console.frame import charts
+from qkms_client.console.frame.address import get_address
+from qkms_client.console.frame.charts import Curve, Panel
+from qkms_client.console.frame.layout import PAGE, define_column, keep_place, listing, page_layout, problem, shown
+from qkms_client.console.frame.live import follow
+from qkms_client.console.polling.monitor import Monitor
+from qkms_client.console.polling.view import Pair, View, name_pair, to_pair
 from qkms_client.descriptions.links import format_rate, name_alarm, percent
 from qkms_client.types import Link
 

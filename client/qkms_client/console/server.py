@@ -10,9 +10,15 @@ from fastapi import FastAPI
 from nicegui import ui
 
 from qkms_client.aio.client import AsyncClient
-from qkms_client.console import access, approvals, audit, cluster, key_list, keys, links, overview
+from qkms_client.console import cluster, links
+from qkms_client.console.access import page as access
+from qkms_client.console.audit import page as audit
+from qkms_client.console.frame import approvals
 from qkms_client.console.gate import Gate
-from qkms_client.console.monitor import Monitor
+from qkms_client.console.keys import key_list
+from qkms_client.console.keys import page as keys
+from qkms_client.console.map import page as overview
+from qkms_client.console.polling.monitor import Monitor
 from qkms_client.profile import Profile
 
 HOST = "127.0.0.1"

@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from rich.console import Console
 
 from qkms.pki.authority import Subject, certificate_request
-from qkms_client.cli.failure import DONE, REFUSED, SOME_FAILED, UNAVAILABLE, USAGE, WARNED
+from qkms_client.cli.printing.failure import DONE, REFUSED, SOME_FAILED, UNAVAILABLE, USAGE, WARNED
 from qkms_client.errors import KeyExists
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for

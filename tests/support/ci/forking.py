@@ -24,7 +24,11 @@ from deployments.installed_programs import BIN
 from qkms_dev.cluster import process
 
 PRELOADED = {
-    "qkms": ("qkms_client.cli.main", "qkms_client.cli.command_client", "qkms_client.cli.file_client"),
+    "qkms": (
+        "qkms_client.cli.main",
+        "qkms_client.cli.clients.command_client",
+        "qkms_client.cli.clients.file_client",
+    ),
     "qkms-node": ("qkms_node.cli.main", "qkms_node.cli.serve", "qkms_node.assembly.node"),
     "qkms-kme": ("qkms_qkd.kme.__main__",),
 }

@@ -9,7 +9,7 @@ from cluster_life.deployment import RETIRED, install_nodes, start_kme, use_topol
 from cluster_life.maintenance import replace_shares, run_replacement
 from cluster_life.promises import encrypt_more
 from cluster_life.protected_cluster import APPROVERS, VENDOR_CA, WITNESS
-from qkms_client.cli.failure import REFUSED
+from qkms_client.cli.printing.failure import REFUSED
 from runbooks.documented_commands import ROOT
 from runbooks.pasted_differences import paste
 from runbooks.walkthrough import split_commands

@@ -25,12 +25,13 @@ from qkms_client.age.recipients import build_stanza
 from qkms_client.agent.kubernetes.key_cache import read_keys
 from qkms_client.backups import audit_tail, backup_file
 from qkms_client.backups.backup_signer import UNCHECKED
-from qkms_client.cli import batch_lines, data, secrets
 from qkms_client.cli.age_plugin import parse_recipient, recipient
+from qkms_client.cli.batch import lines as batch_lines
 from qkms_client.cli.commands.access import policy_rules
 from qkms_client.cli.commands.access.audit import TimeType
 from qkms_client.cli.commands.files import rewrap_file
 from qkms_client.cli.commands.keys import manage
+from qkms_client.cli.files import data, secrets
 from qkms_client.cli.options import ConsistencyType
 from qkms_client.codec import decode, decode_access
 from qkms_client.errors import (
@@ -296,7 +297,7 @@ DECODERS = (
     *(
         Decoder(
             f"line of {form.data}s",
-            ("qkms_client.cli.batch_lines",),
+            ("qkms_client.cli.batch.lines",),
             lambda raw, form=form: batch_lines.parse_line(raw, form, {}, b""),
             b'{"id": 1, "context": {"a": "b"}, "aad": "", "' + form.data.encode() + b'": "eA=="}',
             (batch_lines.LineInvalid,),
@@ -463,7 +464,7 @@ DECODERS = (
     ),
     Decoder(
         "recovery shares as they are typed",
-        ("qkms_client.backups.backup_file", "qkms_client.cli.secrets"),
+        ("qkms_client.backups.backup_file", "qkms_client.cli.files.secrets"),
         lambda raw: backup_file.join_share_texts(secrets.shares_of(raw)),
         "\n".join(TEXTS).encode(),
         (RecoveryFailed,),
@@ -500,7 +501,7 @@ DECODERS = (
     ),
     Decoder(
         "base64 given to a command",
-        ("qkms_client.cli.data",),
+        ("qkms_client.cli.files.data",),
         file(INPUT / "data", lambda: data.read_data(str(INPUT / "data"), encoded=True)),
         b"AAAA\n",
         (click.UsageError,),

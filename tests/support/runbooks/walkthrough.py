@@ -8,7 +8,7 @@ import textwrap
 from pathlib import Path
 
 from deployments.installed_programs import BIN, ENV, find_command
-from qkms_client.cli.failure import UNAVAILABLE, UNKNOWN
+from qkms_client.cli.printing.failure import UNAVAILABLE, UNKNOWN
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for

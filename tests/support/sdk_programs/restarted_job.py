@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from qkms.crypto.wrapping import Method, wrap
 from qkms_client import Client, DeclaredTopology, QkmsError, RootPolicy, Rule, Site, load_profile
 from qkms_client.cli.main import main
-from qkms_client.cli.output import plain
+from qkms_client.cli.printing.output import plain
 from qkms_client.transport import sender
 from qkms_client.types.certificates import CertificateSelector
 from qkms_client.types.invitation import Invitation

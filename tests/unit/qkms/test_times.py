@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from qkms.cli.times import TimeType, format_time
-from qkms_client.cli.output import table
+from qkms_client.cli.printing.output import table
 
 NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
 

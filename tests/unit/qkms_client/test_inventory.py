@@ -14,7 +14,7 @@ from one_node.access_node import server as server
 from protocols.vault_backups import make_backup
 from qkms.crypto.classical import is_classical
 from qkms_client import Algorithm, AsyncClient, Client, Grade, Rule, errors
-from qkms_client.cli.output import print_json_array
+from qkms_client.cli.printing.output import print_json_array
 from qkms_client.descriptions.inventory import COLUMNS, protect_text
 from qkms_client.types.algorithms import WITH_PUBLIC_KEY
 

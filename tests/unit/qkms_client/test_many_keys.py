@@ -16,7 +16,7 @@ from one_node.two_people import APPROVERS, CAROL, run_approved
 from protocols.frontend_node import frontend_node
 from qkms_client import AsyncClient, Client, KeySelection, KeyState, Rule
 from qkms_client import errors as e
-from qkms_client.cli import confirmation
+from qkms_client.cli.asking import confirmation
 from qkms_client.flows.keys import many
 from qkms_client.flows.keys.selection import is_overdue
 from qkms_client.testing import MemoryServer

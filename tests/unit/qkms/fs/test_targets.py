@@ -10,7 +10,7 @@ from qkms.fs.atomic import replace_durably, write_durably
 from qkms_client.age.replacing import open_replacement
 from qkms_client.agent.file import FileTarget
 from qkms_client.agent.target import TargetFailed
-from qkms_client.cli.output_files import replace_file
+from qkms_client.cli.files.output_files import replace_file
 from qkms_node.consensus.model.files import DiskFault, store
 
 REFUSALS = (OSError, TargetFailed, DiskFault)

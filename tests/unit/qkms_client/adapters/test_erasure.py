@@ -10,8 +10,8 @@ from one_node.operator_commands import server as server
 from qkms_client import AsyncClient, KeyState, VersionState
 from qkms_client import Rule as PolicyRule
 from qkms_client import errors as e
-from qkms_client.console.changes import of_key, of_version
-from qkms_client.console.key_states import explain_outage
+from qkms_client.console.keys.changes import of_key, of_version
+from qkms_client.console.keys.key_states import explain_outage
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule

@@ -17,8 +17,9 @@ from qkms_client import FileRecipient, RewrappedFile
 from qkms_client import errors as e
 from qkms_client.age.header import read_header
 from qkms_client.age.payload import CHUNK
-from qkms_client.cli import failure, sealed_files
 from qkms_client.cli.age_plugin import recipient
+from qkms_client.cli.files import sealed_files
+from qkms_client.cli.printing import failure
 from qkms_client.testing import MemoryServer
 from qkms_client.types.access import Rule
 from sdk_rigs.age_files import build_file, opened, sealed, wrap

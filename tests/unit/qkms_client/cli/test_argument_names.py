@@ -4,8 +4,8 @@ import pytest
 
 from one_node.operator_commands import qkms as qkms
 from one_node.operator_commands import server as server
-from qkms_client.cli.argument_names import KEY_OPTIONS, reword
 from qkms_client.cli.main import main
+from qkms_client.cli.printing.argument_names import KEY_OPTIONS, reword
 
 REFUSALS = {
     "keys create a": "KEY_EXISTS: keys/a exists already; choose another KEY_ID",

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from qkms_client import AuditChain
-from qkms_client.cli.audit_reading import export_chain
+from qkms_client.cli.audit.reading import export_chain
 from qkms_client.errors import HistoryCompacted
 
 WHOLE = [*range(1, 10)]

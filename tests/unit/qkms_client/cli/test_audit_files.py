@@ -14,7 +14,7 @@ from basics.eventually import eventually
 from one_node.local_node import local_node
 from qkms.audit import MUTATIONS_GENESIS, Head, extend
 from qkms_client import AsyncClient, AuditChain, Client, VersionState, errors
-from qkms_client.cli.audit_following import Follower
+from qkms_client.cli.audit.following import Follower
 from qkms_client.cli.main import main
 from qkms_client.formats import audit_export
 from qkms_dev.cluster.waits import patient

@@ -9,7 +9,7 @@ import pytest
 
 from one_node.local_node import local_node
 from qkms_client import AuditChain, Client
-from qkms_client.cli.audit_following import Follower
+from qkms_client.cli.audit.following import Follower
 from qkms_node.cli.archive_audit import run
 from qkms_node.config.sections import AuditSection
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from qkms_client.cli.command_client import CommandClient
-from qkms_client.cli.effects import Effects, explain_interruption
-from qkms_client.cli.failure import DONE_UNSEEN
+from qkms_client.cli.clients.command_client import CommandClient
+from qkms_client.cli.clients.effects import Effects, explain_interruption
+from qkms_client.cli.printing.failure import DONE_UNSEEN
 from qkms_client.testing import MemoryServer
 
 pytestmark = pytest.mark.node

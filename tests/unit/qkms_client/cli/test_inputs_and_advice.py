@@ -9,8 +9,9 @@ from click.testing import CliRunner
 from qkms.crypto.recovery import SHARED_BYTES, make_shares, read_share, share_text
 from qkms.fs.bounded import InputTooLarge, read_bounded
 from qkms_client import errors as e
-from qkms_client.cli import failure, secrets
+from qkms_client.cli.files import secrets
 from qkms_client.cli.main import main
+from qkms_client.cli.printing import failure
 from qkms_client.codec.issuers import encode_settings
 from qkms_client.descriptions.links import format_rate
 

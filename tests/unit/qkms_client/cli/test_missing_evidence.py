@@ -17,7 +17,7 @@ from one_node.local_node import local_node
 from qkms.tls import pair_files
 from qkms.v1 import audit_pb2, cluster_pb2, key_pb2, qkd_pb2
 from qkms_client import AuditChain
-from qkms_client.cli.audit_following import Follower
+from qkms_client.cli.audit.following import Follower
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.config import overlay_file

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import pytest
 
-from qkms_client.cli.output_files import Outputs, new_folder, replace_file
+from qkms_client.cli.files.output_files import Outputs, new_folder, replace_file
 
 
 def names(folder: Path) -> set[str]:

@@ -11,8 +11,8 @@ from uuid import uuid4
 import pytest
 from click.testing import CliRunner, Result
 
-from qkms_client.cli import failure
 from qkms_client.cli.main import main
+from qkms_client.cli.printing import failure
 from qkms_client.errors import DeadlineExceeded
 from qkms_client.sync.runner import Runner
 from qkms_client.testing import MemoryServer

@@ -43,7 +43,7 @@ def qkms(cluster, tmp_path, monkeypatch):
         ]
         listed = pb.ListEndpointsResponse(header=header(), endpoints=members, uses_qkd=uses_qkd)
         cluster.on_all("ClusterService/ListEndpoints", pb.ListEndpointsRequest, lambda *_: listed)
-        monkeypatch.setattr("qkms_client.cli.confirmation.is_interactive", lambda: answer is not None)
+        monkeypatch.setattr("qkms_client.cli.asking.confirmation.is_interactive", lambda: answer is not None)
         profile = write_profile(cluster.profile(), tmp_path / "profile.toml")
         profile.write_text(f'site = "{site}"\n' * bool(site) + profile.read_text())
         arguments = ["--profile", str(profile), *line.split()]

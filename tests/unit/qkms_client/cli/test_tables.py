@@ -13,9 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qkms.cli import tables
-from qkms_client.cli import output
 from qkms_client.cli.main import main
-from qkms_client.cli.output import print_fields, table
+from qkms_client.cli.printing import output
+from qkms_client.cli.printing.output import print_fields, table
 from qkms_client.testing.server import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.kme.__main__ import main as qkms_kme

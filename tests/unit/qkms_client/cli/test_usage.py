@@ -11,7 +11,7 @@ from one_node.operator_commands import qkms as qkms
 from one_node.operator_commands import server as server
 from qkms.base64_text import decode_url_safe
 from qkms_client import AuditChain, Client, Rule, errors
-from qkms_client.cli import audit_printing
+from qkms_client.cli.audit import printing as audit_printing
 from qkms_client.cli.commands.keys.usage import LastUseColumn
 from qkms_client.descriptions.usage import describe_last_use
 from qkms_client.flows.audit import usage as flows

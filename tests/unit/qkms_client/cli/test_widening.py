@@ -116,7 +116,7 @@ def qkms(server, tmp_path, monkeypatch, name):
 
     def run(lines, answer=None, caller="operator", code=0):
         profile = write_profile(server.profile(caller), tmp_path / "profile.toml")
-        monkeypatch.setattr("qkms_client.cli.confirmation.is_interactive", lambda: answer is not None)
+        monkeypatch.setattr("qkms_client.cli.asking.confirmation.is_interactive", lambda: answer is not None)
         for line in lines.replace("N", name).split("; "):
             done = CliRunner().invoke(main, shlex.split(line), input=answer, env={"QKMS_PROFILE": str(profile)})
             assert done.exit_code == code, done.output

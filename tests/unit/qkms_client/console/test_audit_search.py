@@ -3,7 +3,7 @@
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from qkms_client.console.audit_search import AuditSearch
+from qkms_client.console.audit.search import AuditSearch
 from qkms_client.errors import Unavailable
 from qkms_client.types.access import AuditRecord
 

@@ -8,10 +8,10 @@ from xml.etree import ElementTree
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.console.links import list_rows
-from qkms_client.console.narrow_map import draw_narrow_map
-from qkms_client.console.overview import root_text
-from qkms_client.console.site_map import draw_map
-from qkms_client.console.view import View
+from qkms_client.console.map.narrow_map import draw_narrow_map
+from qkms_client.console.map.page import root_text
+from qkms_client.console.map.site_map import draw_map
+from qkms_client.console.polling.view import View
 from qkms_client.errors import QkmsError
 from qkms_client.types import AlarmSeverity, Link, LinkAlarm, LinkAlarmKind, LinkState
 

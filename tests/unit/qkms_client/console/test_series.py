@@ -2,8 +2,8 @@
 
 from datetime import UTC, datetime, timedelta
 
-from qkms_client.console.charts import downsample
-from qkms_client.console.series import Point, Series, compute_rates
+from qkms_client.console.frame.charts import downsample
+from qkms_client.console.polling.series import Point, Series, compute_rates
 
 BEGIN = datetime(2026, 1, 31, tzinfo=UTC)
 

@@ -3,7 +3,7 @@
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.console.cluster import list_members
-from qkms_client.console.view import View
+from qkms_client.console.polling.view import View
 from runbooks.documented_commands import problem_of
 
 

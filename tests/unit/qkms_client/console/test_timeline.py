@@ -5,8 +5,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from qkms_client.console.timeline import SPAN, draw_versions
-from qkms_client.console.version_use import Need, Use, judge_use
+from qkms_client.console.keys.timeline import SPAN, draw_versions
+from qkms_client.console.keys.version_use import Need, Use, judge_use
 from qkms_client.types import Grade, Key, KeyVersion, VersionState
 from qkms_client.types.usage import Coverage, KeyUsage, VersionUsage
 

@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import qkd_pb2
 from qkms_client.codec import decode
-from qkms_client.console.audit_verification import summarize
+from qkms_client.console.audit.verification import summarize
 from qkms_client.console.cluster import describe_past
-from qkms_client.console.view import View
+from qkms_client.console.polling.view import View
 from qkms_client.errors import Unavailable
 from qkms_client.types.access import AuditGap, AuditVerdict
 

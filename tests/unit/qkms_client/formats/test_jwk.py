@@ -18,8 +18,8 @@ from structlog.testing import capture_logs
 from qkms.base64_text import decode_url_safe
 from qkms_client import Algorithm, Client
 from qkms_client import errors as e
-from qkms_client.cli import failure
 from qkms_client.cli.main import main
+from qkms_client.cli.printing import failure
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk

@@ -70,7 +70,7 @@ def write(tmp_path, name):
 def apply(server, tmp_path, monkeypatch):
     def run(*arguments, code=0, answer=None, caller="operator"):
         profile = write_profile(server.profile(caller), tmp_path / "profile.toml")
-        for module in ("confirmation", "commands.access.apply"):
+        for module in ("asking.confirmation", "commands.access.apply"):
             monkeypatch.setattr(f"qkms_client.cli.{module}.is_interactive", lambda: answer is not None)
         done = CliRunner().invoke(main, ["apply", *arguments], input=answer, env={"QKMS_PROFILE": str(profile)})
         assert done.exit_code == code, done.output

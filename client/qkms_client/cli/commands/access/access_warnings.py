@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from qkms.access_patterns import check_principal, find_problems
-from qkms_client.cli.output import warn
+from qkms_client.cli.printing.output import warn
 from qkms_client.types.access import Policy
 
 

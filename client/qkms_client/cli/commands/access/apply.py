@@ -9,12 +9,13 @@ import click
 from qkms.cli.colours import Tone, paint, print_painted
 from qkms.cli.parameters import DiskPath
 from qkms.printable import escape_controls
-from qkms_client.cli import failure, options
-from qkms_client.cli.confirmation import confirm, is_interactive
-from qkms_client.cli.effects import effects
+from qkms_client.cli import options
+from qkms_client.cli.asking.confirmation import confirm, is_interactive
+from qkms_client.cli.clients.effects import effects
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines
-from qkms_client.cli.progress import Progress
+from qkms_client.cli.printing import failure
+from qkms_client.cli.printing.output import print_json, print_lines
+from qkms_client.cli.printing.progress import Progress
 from qkms_client.errors import OutcomeUnknown, QkmsError
 from qkms_client.types.setup import SetupPlan, SetupStep
 

@@ -3,9 +3,9 @@
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.effects import effects
+from qkms_client.cli.clients.effects import effects
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines
+from qkms_client.cli.printing.output import print_json, print_lines
 
 
 @click.command()

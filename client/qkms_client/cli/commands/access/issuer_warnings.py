@@ -8,9 +8,9 @@ from qkms.issuers import platforms
 from qkms.issuers.overlap import may_overlap
 from qkms.issuers.problems import join_names, list_overlaps, list_problems
 from qkms.issuers.terms import Terms
-from qkms_client.cli.confirmation import confirm
-from qkms_client.cli.output import warn
-from qkms_client.cli.review import UNREADABLE
+from qkms_client.cli.asking.confirmation import confirm
+from qkms_client.cli.asking.review import UNREADABLE
+from qkms_client.cli.printing.output import warn
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types.cluster import NodeStatus

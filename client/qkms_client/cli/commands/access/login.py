@@ -15,7 +15,7 @@ from qkms.fs.atomic import replace_durably
 from qkms.fs.secret_folders import create_secret_folder
 from qkms_client.cli import options
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, print_record, warn
+from qkms_client.cli.printing.output import print_json, print_lines, print_record, warn
 from qkms_client.errors import LoginRefused, QkmsError
 from qkms_client.flows.access.logins import require_login
 from qkms_client.profile.login import Login, LoginResult

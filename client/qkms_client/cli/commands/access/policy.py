@@ -9,14 +9,14 @@ from qkms.access_patterns import ACTIONS, KEY_ACTIONS, PAIR_ACTIONS, PARTNER_ACT
 from qkms.cli.parameters import Name
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
+from qkms_client.cli.asking.review import report_replay, review, yes_option
 from qkms_client.cli.commands.access.access_warnings import warn_about_context_keys, warn_about_policy
 from qkms_client.cli.commands.access.edits import edit_keys
 from qkms_client.cli.commands.access.issuer_warnings import warn_about_administration
 from qkms_client.cli.commands.access.policy_rules import rule_options, rules_of
-from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import deleted, print_json, print_lines, print_table, table, warn
-from qkms_client.cli.review import report_replay, review, yes_option
+from qkms_client.cli.printing.failure import REFUSED
+from qkms_client.cli.printing.output import deleted, print_json, print_lines, print_table, table, warn
 from qkms_client.types.access import Explanation, Permissions, Policy
 from qkms_client.types.enums import GRADES
 from qkms_client.widening.policies import compare_rules, describe_conditions

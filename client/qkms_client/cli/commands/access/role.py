@@ -10,12 +10,12 @@ import click
 from qkms.access_patterns import check_principal
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
+from qkms_client.cli.asking.confirmation import confirm
+from qkms_client.cli.asking.review import UNREADABLE, report_replay, review, yes_option
 from qkms_client.cli.commands.access.access_warnings import doubt_principal, warn_about_principals
 from qkms_client.cli.commands.access.edits import edit_patterns
-from qkms_client.cli.confirmation import confirm
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import deleted, print_json, print_table
-from qkms_client.cli.review import UNREADABLE, report_replay, review, yes_option
+from qkms_client.cli.printing.output import deleted, print_json, print_table
 from qkms_client.types.access import AccessRole, Rule
 from qkms_client.widening.policies import compare_role
 

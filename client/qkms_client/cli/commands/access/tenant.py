@@ -10,12 +10,12 @@ import click
 from qkms.cli.parameters import Duration
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
+from qkms_client.cli.asking.periods import Period
+from qkms_client.cli.asking.review import report_replay, review, yes_option
 from qkms_client.cli.commands.access.access_warnings import warn_about_context_keys, warn_about_principals
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import plain_fields, print_json, print_lines, print_table, warn
 from qkms_client.cli.pairs import LabelName
-from qkms_client.cli.periods import Period
-from qkms_client.cli.review import report_replay, review, yes_option
+from qkms_client.cli.printing.output import plain_fields, print_json, print_lines, print_table, warn
 from qkms_client.descriptions.inventory import describe_period
 from qkms_client.errors import QkmsError
 from qkms_client.types.access import Grant, Tenant

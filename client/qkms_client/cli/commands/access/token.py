@@ -8,9 +8,9 @@ import click
 from qkms.cli.parameters import Duration
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
-from qkms_client.cli.effects import effects
+from qkms_client.cli.clients.effects import effects
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_table
+from qkms_client.cli.printing.output import print_json, print_table
 from qkms_client.types.access import AccessToken
 
 DAY_S = 86_400

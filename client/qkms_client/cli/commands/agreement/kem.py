@@ -3,9 +3,9 @@
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.data import keep_secret_off_stderr, read_data, text, write_result, write_results
+from qkms_client.cli.files.data import keep_secret_off_stderr, read_data, text, write_result, write_results
+from qkms_client.cli.files.output_files import Outputs
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
 
 

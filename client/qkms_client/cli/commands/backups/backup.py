@@ -14,15 +14,16 @@ from qkms.plurals import count_of
 from qkms_client.backups.backup_file import START_BYTES, open_backup, read_info
 from qkms_client.backups.backup_file import verify as verify_file
 from qkms_client.backups.backup_signer import UNCHECKED
-from qkms_client.cli import options, secrets
+from qkms_client.cli import options
+from qkms_client.cli.clients.secret_route import pin_with_qkd
 from qkms_client.cli.commands.backups.backup_check import check as check_command
 from qkms_client.cli.commands.backups.backup_input import open_seekable, read_backup_secret
 from qkms_client.cli.commands.backups.recover_versions import recover
 from qkms_client.cli.commands.backups.restore import restore
+from qkms_client.cli.files import secrets
+from qkms_client.cli.files.output_files import Outputs, replace_file
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, warn
-from qkms_client.cli.output_files import Outputs, replace_file
-from qkms_client.cli.secret_route import pin_with_qkd
+from qkms_client.cli.printing.output import print_json, warn
 from qkms_client.types.roots import BackupInfo
 
 

@@ -23,9 +23,9 @@ from qkms_client.backups.segments import reject_broken_link
 from qkms_client.cli import options
 from qkms_client.cli.commands.backups.backup_choice import advise_access, describe_rivals, find_segments
 from qkms_client.cli.commands.backups.folder_report import CheckedHistory, describe_history, judge_history
-from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, warn
+from qkms_client.cli.printing.failure import UNTRUSTED
+from qkms_client.cli.printing.output import print_json, print_lines, warn
 from qkms_client.errors import BackupInvalid, ProfileInvalid
 from qkms_client.profile import VARIABLE
 from qkms_client.profile.variables import LOGIN

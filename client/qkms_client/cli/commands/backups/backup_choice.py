@@ -15,7 +15,7 @@ from qkms.plurals import count_of
 from qkms_client.backups.backup_file import is_made_before
 from qkms_client.backups.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
 from qkms_client.backups.segments import format_time, reject_broken_link
-from qkms_client.cli.output import warn
+from qkms_client.cli.printing.output import warn
 
 _ADVICE = "name the backup to restore"
 _BRANCH_ADVICE = "choose one with --branch"

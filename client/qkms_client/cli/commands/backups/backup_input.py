@@ -8,9 +8,9 @@ from typing import BinaryIO
 import click
 
 from qkms_client.backups.backup_file import make_seekable, read_info
-from qkms_client.cli import secrets
-from qkms_client.cli.data import open_input
-from qkms_client.cli.output import warn
+from qkms_client.cli.files import secrets
+from qkms_client.cli.files.data import open_input
+from qkms_client.cli.printing.output import warn
 
 
 def read_backup_secret(

@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from qkms_client.cli.output import print_lines
+from qkms_client.cli.printing.output import print_lines
 from qkms_client.errors import BackupInvalid, BackupNotAccepted, QkmsError, RecoveryFailed, VersionDestroyed
 from qkms_client.types.names import key_name
 from qkms_client.types.restore import RecoveredVersion, VersionRecovery

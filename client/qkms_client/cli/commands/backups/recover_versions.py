@@ -11,7 +11,8 @@ from qkms.cli.parameters import STREAM, DiskPath
 from qkms.cli.times import TimeType
 from qkms.fs import lookup
 from qkms_client.backups.backup_file import is_made_before, read_info
-from qkms_client.cli import options, secrets
+from qkms_client.cli import options
+from qkms_client.cli.clients.secret_route import choose_recipient
 from qkms_client.cli.commands.backups.backup_choice import (
     branch_option,
     choose_each_history,
@@ -30,9 +31,9 @@ from qkms_client.cli.commands.backups.restore import (
     load_trusted,
     signature_option,
 )
+from qkms_client.cli.files import secrets
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, warn
-from qkms_client.cli.secret_route import choose_recipient
+from qkms_client.cli.printing.output import print_json, print_lines, warn
 from qkms_client.types.restore import VersionRecovery
 
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from qkms.cli.times import format_for_stdout
 from qkms.durations import describe_duration
 from qkms.plurals import count_of
-from qkms_client.cli.output import print_lines, warn
+from qkms_client.cli.printing.output import print_lines, warn
 from qkms_client.types.restore import LaterRecord, RestoreDifference, RestoreFinding, RestoreReport
 from qkms_client.types.roots import RestoreResult
 

@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 import click
 
 from qkms_client.cli.commands.backups.restore_report import show_outcome
-from qkms_client.cli.failure import REFUSED
-from qkms_client.cli.output import warn
+from qkms_client.cli.printing.failure import REFUSED
+from qkms_client.cli.printing.output import warn
 from qkms_client.types.restore import RestoreOptions, RestoreReport
 
 _WAIVERS: dict[str, RestoreOptions] = {

@@ -8,9 +8,9 @@ import click
 from qkms.oldest_release import OLDEST, OLDEST_RELEASE, describe_too_old, is_old_release
 from qkms_client.cli import options
 from qkms_client.cli.commands.cluster.status import fetch_links, poll_nodes
-from qkms_client.cli.failure import REFUSED, UNAVAILABLE
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines
+from qkms_client.cli.printing.failure import REFUSED, UNAVAILABLE
+from qkms_client.cli.printing.output import print_json, print_lines
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import Verdict, judge
 from qkms_client.verdict.members import Survey, awaits_restore, survey

@@ -7,9 +7,10 @@ import click
 
 from qkms.fs import lookup
 from qkms.fs.installation import find_shared_folder
-from qkms_client.cli import manual, manual_search
+from qkms_client.cli.manual import pages as manual
+from qkms_client.cli.manual import search as manual_search
 from qkms_client.cli.options import shared_option
-from qkms_client.cli.output import print_json
+from qkms_client.cli.printing.output import print_json
 
 
 @click.command()

@@ -14,13 +14,13 @@ from click.core import ParameterSource
 from qkms.cli.parameters import STREAM, DiskPath
 from qkms.pki.authority import AuthorityUnusable
 from qkms_client.cli import options
+from qkms_client.cli.clients.effects import effects
 from qkms_client.cli.commands.access.cert_intermediate import make_signing_node, open_authority
 from qkms_client.cli.commands.cluster import invitations, removal_risks
 from qkms_client.cli.commands.cluster.join_steps import list_successor_steps
-from qkms_client.cli.effects import effects
-from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import Json, print_json, print_lines, warn
+from qkms_client.cli.printing.failure import UNAVAILABLE
+from qkms_client.cli.printing.output import Json, print_json, print_lines, warn
 from qkms_client.errors import MemberNotFound, MemberNotReady, OutcomeUnknown, Retryable
 from qkms_client.flows.cluster.replacement_plan import SIGNING
 from qkms_client.sync.client import Client

@@ -9,16 +9,17 @@ from qkms.errors import InvalidInput
 from qkms.fs.passphrases import (
     list_unseal_attempts,
 )
-from qkms_client.cli import options, secrets
-from qkms_client.cli.command_client import CommandClient
-from qkms_client.cli.failure import UNAVAILABLE, exit_code
-from qkms_client.cli.holders import (
+from qkms_client.cli import options
+from qkms_client.cli.clients.command_client import CommandClient
+from qkms_client.cli.clients.holders import (
     drop_unreachable,
     list_holders,
     list_omitted,
 )
+from qkms_client.cli.files import secrets
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import plain, print_json, print_table, warn
+from qkms_client.cli.printing.failure import UNAVAILABLE, exit_code
+from qkms_client.cli.printing.output import plain, print_json, print_table, warn
 from qkms_client.errors import OutcomeUnknown, QkmsError, Retryable, SealUnusable, Unavailable, UnsealRejected
 from qkms_client.sync.client import Client
 from qkms_client.types import SealStatus

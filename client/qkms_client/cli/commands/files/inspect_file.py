@@ -5,10 +5,10 @@ from collections import Counter
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.failure import SOME_FAILED
+from qkms_client.cli.files.sealed_files import Found, find_sealed_files
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import plain_fields, print_json, print_table
-from qkms_client.cli.sealed_files import Found, find_sealed_files
+from qkms_client.cli.printing.failure import SOME_FAILED
+from qkms_client.cli.printing.output import plain_fields, print_json, print_table
 
 
 @click.command("inspect-file")

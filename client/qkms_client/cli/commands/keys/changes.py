@@ -7,15 +7,15 @@ from uuid import UUID
 import click
 
 from qkms_client.cli import options
+from qkms_client.cli.asking.periods import confirm_period
+from qkms_client.cli.asking.review import report_replay
 from qkms_client.cli.commands.keys.gradual import rotate_gradually
 from qkms_client.cli.commands.keys.many import Target, Task, change_selection, target_options
 from qkms_client.cli.commands.keys.settings import arguments, review_settings, update_options
 from qkms_client.cli.commands.keys.tables import show_changed_key, show_versions
 from qkms_client.cli.commands.keys.usage import warn_about_callers
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, warn
-from qkms_client.cli.periods import confirm_period
-from qkms_client.cli.review import report_replay
+from qkms_client.cli.printing.output import print_json, warn
 from qkms_client.errors import QkmsError
 from qkms_client.types import Key
 from qkms_client.types.algorithms import SIGNATURES

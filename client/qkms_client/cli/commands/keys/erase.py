@@ -6,9 +6,9 @@ from uuid import UUID
 import click
 
 from qkms_client.cli import options
+from qkms_client.cli.asking.periods import Period, confirm_grace
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json
-from qkms_client.cli.periods import Period, confirm_grace
+from qkms_client.cli.printing.output import print_json
 from qkms_client.types import Key
 
 

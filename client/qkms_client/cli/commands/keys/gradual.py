@@ -5,7 +5,7 @@ from uuid import UUID
 import click
 
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json
+from qkms_client.cli.printing.output import print_json
 from qkms_client.cli.waiting import wait_for
 from qkms_client.errors import KeyDeleted, KeyNotFound
 from qkms_client.types import KeyState, VersionState

@@ -10,7 +10,7 @@ from qkms.fs.bounded import read_file
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.tables import show_key, show_versions
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, warn
+from qkms_client.cli.printing.output import print_json, print_lines, warn
 
 _version = click.argument("version", type=click.IntRange(1))
 _reason = click.option("--reason", default="", help="Reason to store with the version; up to 256 characters.")

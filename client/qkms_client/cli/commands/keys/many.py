@@ -12,14 +12,14 @@ import click
 
 from qkms.cli.loading import load_module
 from qkms.plurals import count_of
-from qkms_client.cli import confirmation
+from qkms_client.cli.asking import confirmation
+from qkms_client.cli.clients.effects import Effect, effects
 from qkms_client.cli.commands.keys.tables import show_keys
-from qkms_client.cli.effects import Effect, effects
-from qkms_client.cli.failure import SOME_FAILED, describe_retry
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines
 from qkms_client.cli.pairs import literal_option, pairs
-from qkms_client.cli.progress import Progress
+from qkms_client.cli.printing.failure import SOME_FAILED, describe_retry
+from qkms_client.cli.printing.output import print_json, print_lines
+from qkms_client.cli.printing.progress import Progress
 from qkms_client.errors import KeyNotFound, QkmsError
 from qkms_client.types import Key
 from qkms_client.types.selection import KeyResult, KeySelection

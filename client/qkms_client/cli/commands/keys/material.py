@@ -16,12 +16,12 @@ from qkms import system
 from qkms.cli.parameters import STREAM
 from qkms.crypto.wrapping import Method, wrap
 from qkms.errors import InvalidInput
-from qkms_client.cli.data import refuse_terminal_input
-from qkms_client.cli.failure import UNKNOWN, explanation
+from qkms_client.cli.files.data import refuse_terminal_input
+from qkms_client.cli.files.output_files import Outputs
+from qkms_client.cli.files.secrets import read_secret, read_secret_file
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import warn
-from qkms_client.cli.output_files import Outputs
-from qkms_client.cli.secrets import read_secret, read_secret_file
+from qkms_client.cli.printing.failure import UNKNOWN, explanation
+from qkms_client.cli.printing.output import warn
 from qkms_client.errors import NotCommitted, OutcomeUnknown, PermissionDenied
 from qkms_client.formats.key_material import Format, Kind, Material, check_algorithm, decode_material
 from qkms_client.sync.client import Client

@@ -10,9 +10,9 @@ import click
 
 from qkms.cli.parameters import Duration
 from qkms_client.cli import options
-from qkms_client.cli.output import warn
+from qkms_client.cli.asking.review import Risk, review
 from qkms_client.cli.pairs import LabelName, literal_option, pairs
-from qkms_client.cli.review import Risk, review
+from qkms_client.cli.printing.output import warn
 from qkms_client.descriptions.key_updates import is_due_at_once, list_dropped_labels, surprises_verifiers
 from qkms_client.types import Key
 from qkms_client.types.enums import GRADES

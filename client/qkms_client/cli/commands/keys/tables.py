@@ -10,7 +10,7 @@ import click
 from qkms.cli.tables import is_terminal
 from qkms.cli.times import format_for_stdout
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import (
+from qkms_client.cli.printing.output import (
     plain_fields,
     print_fields,
     print_json,

@@ -3,11 +3,11 @@
 import click
 
 from qkms.errors import InvalidInput
+from qkms_client.cli.clients.effects import effects
 from qkms_client.cli.commands.keys.tables import show_key
-from qkms_client.cli.effects import effects
+from qkms_client.cli.files.secrets import read_secret_file
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, warn
-from qkms_client.cli.secrets import read_secret_file
+from qkms_client.cli.printing.output import print_json, warn
 from qkms_client.flows.keys.vault_import import read_bundle
 
 

@@ -8,12 +8,12 @@ from qkms.cli.parameters import Duration
 from qkms.cli.tables import is_terminal
 from qkms.cli.verbs import VerbGroup
 from qkms_client.cli import options
-from qkms_client.cli.command_client import CommandClient
+from qkms_client.cli.clients.command_client import CommandClient
+from qkms_client.cli.clients.holders import drop_unreachable
 from qkms_client.cli.commands.qkd.links_watch import mark_alarms, watch_links
-from qkms_client.cli.failure import UNAVAILABLE
-from qkms_client.cli.holders import drop_unreachable
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, print_table, print_wrapped, warn
+from qkms_client.cli.printing.failure import UNAVAILABLE
+from qkms_client.cli.printing.output import print_json, print_lines, print_table, print_wrapped, warn
 from qkms_client.descriptions.links import format_rate, name_alarm, percent
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client

@@ -13,8 +13,8 @@ import click
 from qkms.cli.colours import Marked
 from qkms.cli.escaping import bypass_escaping
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, print_table
-from qkms_client.cli.tones import find_tone
+from qkms_client.cli.printing.output import print_json, print_lines, print_table
+from qkms_client.cli.printing.tones import find_tone
 from qkms_client.descriptions.links import format_rate
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client

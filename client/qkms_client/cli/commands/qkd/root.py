@@ -14,7 +14,7 @@ from qkms_client.cli.commands.qkd.sites.changing import change_topology, read_la
 from qkms_client.cli.commands.qkd.sites.edits import Edit
 from qkms_client.cli.commands.qkd.sites.tables import describe_policy
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import (
+from qkms_client.cli.printing.output import (
     Json,
     plain,
     plain_fields,

@@ -10,7 +10,7 @@ import click
 
 from qkms.cli.parameters import describe_input
 from qkms.crypto.limits import MAX_DATA_BYTES, FieldRefused
-from qkms_client.cli.data import open_input, refuse_unreadable
+from qkms_client.cli.files.data import open_input, refuse_unreadable
 from qkms_client.codec.validation import convert_refusal
 from qkms_client.errors import PermissionDenied, QkmsError
 from qkms_client.types import PublicKey

@@ -7,9 +7,9 @@ import click
 
 from qkms.cli.parameters import STREAM
 from qkms_client.cli import options
-from qkms_client.cli.data import text, write_result
+from qkms_client.cli.files.data import text, write_result
+from qkms_client.cli.files.output_files import Outputs
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
 from qkms_client.types import PublicKeyFormat
 

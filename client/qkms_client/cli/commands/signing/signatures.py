@@ -10,11 +10,11 @@ import click
 from qkms.cli.parameters import Name
 from qkms_client.cli import options
 from qkms_client.cli.commands.signing.messages import Message, read_pieces, shorten
-from qkms_client.cli.data import read_data, text, write_result
-from qkms_client.cli.failure import UNTRUSTED
+from qkms_client.cli.files.data import read_data, text, write_result
+from qkms_client.cli.files.output_files import Outputs
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json
-from qkms_client.cli.output_files import Outputs
+from qkms_client.cli.printing.failure import UNTRUSTED
+from qkms_client.cli.printing.output import print_json
 from qkms_client.consistency import Consistency
 from qkms_client.flows.crypto.signing import HASHES, MAX_SALT_BYTES, PADDINGS
 from qkms_client.types import Verification

@@ -19,9 +19,9 @@ from structlog.testing import capture_logs
 
 from other_servers.other_programs import modern_openssl
 from qkms_client import Client
-from qkms_client.cli import failure
-from qkms_client.cli.crypto_client import CryptoClient
+from qkms_client.cli.clients.crypto_client import CryptoClient
 from qkms_client.cli.main import main
+from qkms_client.cli.printing import failure
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from runbooks.walkthrough import read_blocks

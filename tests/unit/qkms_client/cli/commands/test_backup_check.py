@@ -19,8 +19,8 @@ from qkms.backups.signature import Signer, locate_signature, parse_signature, ve
 from qkms.crypto.labels import BACKUP_SIGNATURE, lp
 from qkms.errors import BackupRejected
 from qkms.pki.development import DevelopmentPki, Identity
-from qkms_client.cli import failure
 from qkms_client.cli.main import main
+from qkms_client.cli.printing import failure
 from qkms_node.pki import tls_files
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

@@ -17,8 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qkms.batchable import MAX_BATCH_BYTES, MAX_BATCH_ITEMS
-from qkms_client.cli import failure
-from qkms_client.cli.batch_lines import (
+from qkms_client.cli.batch.lines import (
     DECRYPT,
     ENCRYPT,
     MAX_LINE_BYTES,
@@ -28,8 +27,9 @@ from qkms_client.cli.batch_lines import (
     parse_line,
     read_lines,
 )
-from qkms_client.cli.batch_runner import chunks
+from qkms_client.cli.batch.runner import chunks
 from qkms_client.cli.main import main
+from qkms_client.cli.printing import failure
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.profile_files import write_profile

@@ -66,7 +66,7 @@ async def test_own_certificate_needs_a_confirmation(qkms, node, monkeypatch):
     line = f"cert revoke --principal {ALICE.uri}"
     assert "REVOCATION_UNSAFE" in (await qkms(line)).stderr
     monkeypatch.setattr(revocation, "is_interactive", lambda: True)
-    monkeypatch.setattr("qkms_client.cli.confirmation.is_interactive", lambda: True)
+    monkeypatch.setattr("qkms_client.cli.asking.confirmation.is_interactive", lambda: True)
     assert "your own certificate" in (await qkms(line, input="n\n")).stderr
     assert await is_served(node.profile())
     assert (await qkms(line, input="y\n")).exit_code == 0

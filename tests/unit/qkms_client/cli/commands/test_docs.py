@@ -9,9 +9,9 @@ from functools import cache
 import pytest
 from click.testing import CliRunner
 
-from qkms_client.cli import manual
 from qkms_client.cli.main import main
-from qkms_client.cli.manual_search import search
+from qkms_client.cli.manual import pages as manual
+from qkms_client.cli.manual.search import search
 from runbooks.documented_commands import ROOT, SOURCES
 
 PAGE = "# Title\n## `a.b`, c\n```sh\n# comment\n```\n### Part\none\n## Part\ntwo\n"

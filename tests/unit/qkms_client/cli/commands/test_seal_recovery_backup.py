@@ -8,7 +8,7 @@ import pytest
 from one_node.operator_commands import PASSPHRASE, Line
 from one_node.operator_commands import qkms as qkms
 from one_node.operator_commands import server as server
-from qkms_client.cli import failure
+from qkms_client.cli.printing import failure
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

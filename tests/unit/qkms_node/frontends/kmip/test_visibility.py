@@ -8,7 +8,7 @@ from protocols.frontend_node import frontend_node
 from protocols.kmip_node import attribute
 from protocols.kmip_objects import ACTIVE, because, flag, usage
 from qkms_client import KeyState, KmipState
-from qkms_client.console.changes import of_key
+from qkms_client.console.keys.changes import of_key
 from qkms_client.descriptions.keys import list_facts
 from qkms_node.frontends.kmip.enumerations import RevocationReason
 from qkms_node.frontends.kmip.names import Operation, Tag

@@ -19,8 +19,8 @@ from qkms.backups.signature import locate_signature
 from qkms_client import errors
 from qkms_client.backups.inventory import read_named_revision, take_inventory
 from qkms_client.cli.commands.backups.backup_choice import choose_backup
-from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.main import main
+from qkms_client.cli.printing.failure import UNTRUSTED
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.records import Selector
 from qkms_node.ledger.store.snapshot import restore

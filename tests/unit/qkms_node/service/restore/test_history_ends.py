@@ -27,7 +27,7 @@ from qkms_client.backups.backup_signer import UNCHECKED, explain_doubt
 from qkms_client.backups.inventory import take_inventory
 from qkms_client.cli.commands.backups import backup_check, folder_report
 from qkms_client.cli.commands.backups.backup_choice import choose_backup
-from qkms_client.cli.failure import UNTRUSTED
+from qkms_client.cli.printing.failure import UNTRUSTED
 from qkms_node.config.sections import LimitsSection
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord

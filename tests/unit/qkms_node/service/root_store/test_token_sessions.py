@@ -18,8 +18,8 @@ from one_node.local_node import local_node
 from one_node.root_waits import settled
 from qkms_client import AsyncClient
 from qkms_client import errors as e
-from qkms_client.cli import secrets
 from qkms_client.cli.commands.cluster import seal as seal_commands
+from qkms_client.cli.files import secrets
 from qkms_client.cli.main import main
 from qkms_node.keys.secret import RootSecret
 from qkms_node.service.root_store import token_watch

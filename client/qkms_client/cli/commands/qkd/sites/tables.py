@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from qkms.sites import format_analysis
 from qkms_client.cli.commands.qkd.sites.risks import analyse, list_missing_kmes
-from qkms_client.cli.output import table
+from qkms_client.cli.printing.output import table
 from qkms_client.types import Member, MemberRole, NodeStatus, Site, SiteLink, Topology
 
 PREDICTION = "For a new root epoch, if each node has the KMEs of its site:"

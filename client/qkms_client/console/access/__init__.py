@@ -1,0 +1,1 @@
+"""The page Access, with the form that asks who may do what."""

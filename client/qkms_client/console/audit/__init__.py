@@ -1,0 +1,1 @@
+"""The page Audit, with its search and its verification."""

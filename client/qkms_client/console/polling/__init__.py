@@ -1,0 +1,1 @@
+"""Polls the nodes' statuses once for all pages, and combines them. Begin with `monitor`."""
