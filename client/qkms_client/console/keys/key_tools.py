@@ -34,7 +34,7 @@ def parse_pairs(text: str, what: str, warn: Callable[[str], object] | None = Non
             raise ValueError(f"{source} must be NAME=VALUE, with a name of its own.")
         if doubt := describe_doubt(source, name, value, "give each its own line"):
             if warn is None:
-                raise ValueError(f"{doubt}. If you mean that value, use the command qkms with --literal.")
+                raise ValueError(f"{doubt}. If you mean that value, use the command line, with --literal.")
             warn(f"{doubt}.")
         pairs[name] = value
     return pairs
