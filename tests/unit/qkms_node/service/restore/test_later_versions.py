@@ -18,6 +18,7 @@ from one_node.local_node import local_node
 from qkms.backups.signature import locate_signature
 from qkms_client import AsyncClient, errors
 from qkms_client.cli.commands.backups.backup_choice import choose_backup
+from qkms_client.flows.recovery.restore import Restoring
 from qkms_node.service.backups import continuous, schedule
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -161,6 +162,29 @@ async def test_the_keys_of_the_last_two_seconds_come_back(site, monkeypatch, cop
             await kms.enable_key(name)
             assert (await kms.decrypt(name, ciphertext)).plaintext == b"data"
             assert (await kms.decrypt(name, await kms.encrypt(name, b"new"))).plaintext == b"new"
+
+
+async def test_a_node_of_0_13_gets_no_frame_from_after_the_time(site, monkeypatch):
+    """It would ignore `spans_until`, and merge that frame."""
+    prepare = Restoring._prepare
+    spanning = []
+
+    def as_in_0_13(restoring, request):
+        spanning.append(request.segment.spans_until)
+        response = yield from prepare(restoring, request)
+        response.can_look_ahead = False
+        return response
+
+    monkeypatch.setattr(Restoring, "_prepare", as_in_0_13)
+    async with site.run() as kms:
+        await kms.create_key("first")
+        await site.start()
+        await site.wait_until_written()
+        moment = await pass_time()
+        await kms.create_key("later")
+    async with restored(site, moment):
+        assert spanning
+        assert not any(spanning)
 
 
 async def test_recover_finds_erased_versions_without_a_time(site):
