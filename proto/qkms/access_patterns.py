@@ -102,7 +102,7 @@ class _Unnamed(tuple[str, ...]):
 
 
 UNNAMED: tuple[str, ...] = _Unnamed("*")
-"""The keys of a rule whose author has named none. It equals `("*",)`, and only `find_unnamed` tells them apart."""
+"""The keys of a rule whose author has named none. It equals `("*",)`, and only `is_unnamed` tells them apart."""
 
 
 def check_action(pattern: str) -> str:
@@ -170,9 +170,14 @@ def find_errors(actions: Sequence[str], keys: Sequence[str], *, allow: bool) -> 
     yield from find_unnamed(actions, keys, allow=allow)
 
 
+def is_unnamed(keys: object) -> bool:
+    """Whether these keys are UNNAMED, or a copy of it."""
+    return isinstance(keys, _Unnamed)
+
+
 def find_unnamed(actions: Sequence[str], keys: Sequence[str], *, allow: bool) -> Iterator[Problem]:
     """Yields a problem unless the rule names its keys, is a deny, or has only actions that involve no key."""
-    if allow and keys is UNNAMED:
+    if allow and is_unnamed(keys):
         for pattern in (each for each in actions if not match_actions(each) <= KEYLESS_ACTIONS):
             yield (
                 "keys",

@@ -156,6 +156,8 @@ class _Planner:
                     yield "no longer rotates"
                 if is_due_at_once(record, period, self._now) and surprises_verifiers(record, new["lead_time"]):
                     yield "signs with a version that verifiers lack; to publish it first, add a lead_time"
+                if lost := [each for each in self._setup.omitted.get(name, ()) if old[each] != new[each]]:
+                    yield f"loses {', '.join(lost)}, which the file leaves out"
 
     def _compare_role(self, old: Settings, new: Settings) -> Iterator[str]:
         """A deny that another role takes over is not lost."""

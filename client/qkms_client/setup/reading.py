@@ -26,11 +26,17 @@ _PREFIX = re.compile(r"\*|[a-z0-9][a-z0-9._-]{0,47}")
 
 @dataclass
 class Setup:
-    """The content of one or more files. `sources` has the file of each record."""
+    """The content of one or more files.
+
+    Attributes:
+        sources: The file of each record.
+        omitted: The fields that the file leaves out of each record.
+    """
 
     prefixes: list[str] = field(default_factory=list)
     records: Records = field(default_factory=dict)
     sources: dict[str, str] = field(default_factory=dict)
+    omitted: dict[str, list[str]] = field(default_factory=dict)
 
     def owns(self, name: str) -> bool:
         """Whether a record's name is under one of the prefixes."""
@@ -116,6 +122,7 @@ def _add_file(setup: Setup, path: Path, trust_domain: str) -> None:
             v.within(name, partial(_check_id, kind, prefix), record_id)
             setup.records[name] = v.within(name, partial(_read_entry, kind, path.parent, trust_domain), entry)
             setup.sources[name] = str(path)
+            setup.omitted[name] = [each for each in FIELDS[kind] if each not in entry]
 
 
 def _check_id(kind: str, prefix: str, record_id: str) -> None:

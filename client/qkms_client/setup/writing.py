@@ -22,8 +22,12 @@ def write_setup(prefix: str, records: Mapping[str, Any], trust_domain: str) -> s
     for name, record in records.items():
         kind, _, record_id = name.partition("/")
         settings = drop_defaults(name, v.within(name, shorten, read_record(name, record)))
-        if kind == "keys" and not record.version_count:
-            settings["no_version"] = True
+        if kind == "keys" and (
+            record.partner_id or not record.primary_version or record.primary_grade is Grade.IMPORTED
+        ):
+            settings["no_version"] = (
+                True  # Another cluster must not generate a secret in place of an imported one.
+            )
         rules = settings.pop("rules", ())
         table = f"{kind}.{_format_name(record_id)}"
         lines += ["", f"[{table}]", *format_settings(settings)]

@@ -1,5 +1,6 @@
 """Retiring a version, with both clients and the command line against an in-memory node."""
 
+import io
 import re
 from collections.abc import AsyncIterator, Iterator
 from datetime import timedelta
@@ -224,3 +225,21 @@ def test_a_version_that_searches_use_is_not_retired(server):
         kms.rotate_key(kms.create_key("index", algorithm="HMAC_SHA256", allow_older_versions=True))
         with pytest.raises(e.IllegalTransition, match="still serves searches"):
             kms.retire_version("index", 1)
+        kms.disable_key("index")
+        with pytest.raises(e.IllegalTransition, match="still serves searches"):
+            kms.retire_version("index", 1)
+
+
+def test_the_quiet_time_begins_again_after_a_restore(server):
+    """The new nodes have counted since before the version was disabled, but have not seen its callers."""
+    passphrase = b"a passphrase that is long enough"
+    backup = io.BytesIO()
+    with MemoryServer() as second, second.admin() as new, server.admin() as old:
+        old.rotate_key(old.create_key("moved"))
+        old.retire_version("moved", 1, quiet=NOW)
+        old.save_backup(backup.write, passphrase=passphrase, argon2_memory_kib=8192)
+        backup.seek(0)
+        [node] = new.profile.endpoints
+        new.restore_backup(backup, node, passphrase=passphrase, accept_differences=True)
+        assert new.retire_version("moved", 1, quiet=NOW).version.state is VersionState.SUSPENDED
+        assert new.retire_version("moved", 1, quiet=NOW).version.state is VersionState.DESTROY_SCHEDULED

@@ -355,6 +355,12 @@ def test_single_principals_are_added_and_removed_without_yes(qkms):
     qkms("role update N --add-principal d --policy N; role update N --principal a", code=2)
 
 
+def test_a_key_is_not_called_removed_while_another_rule_allows_it(qkms, server, name):
+    with server.client("operator") as admin:
+        admin.create_policy(name, [Rule(("crypto.encrypt",), ("a", "b")), Rule(("crypto.decrypt",), ("*",))])
+    assert "would still cover a" in qkms("policy update N --remove-key a", code=2).stderr
+
+
 def test_an_added_key_gets_the_denies_of_the_others(qkms):
     qkms("policy create N --allow 'keys.*' --deny keys.enable --key a; policy update N --add-key B")
     rules = json.loads(qkms("policy update N --remove-key a --json").stdout)["rules"]

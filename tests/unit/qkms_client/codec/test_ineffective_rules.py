@@ -1,6 +1,7 @@
 """The command line, the SDK and the node each refuse rules that would deny nothing."""
 
 import json
+from copy import deepcopy
 from datetime import timedelta
 from uuid import uuid4
 
@@ -185,6 +186,7 @@ def test_an_allow_of_an_action_on_keys_must_name_its_keys(qkms, sdk, stub, name,
     from_file = qkms(f"policy create {name} --file -", f'[[rules]]\nactions = ["{action}"]\n')
     assert "rules[0].keys: is missing" in from_file.stderr
     assert "'*' for all" in refuse_in_sdk(sdk.create_policy, name, [Rule((action,))])
+    assert "'*' for all" in refuse_in_sdk(sdk.create_policy, name, [deepcopy(Rule((action,)))])
     rules = [pb.Rule(effect=pb.ALLOW, actions=[action])]
     assert "'*' for all" in refuse_at_node(stub, "CreatePolicy", policy_id=name, rules=rules)
     assert sdk.create_policy(name, [Rule((action,), ("*",))]).rules[0].keys == ("*",)

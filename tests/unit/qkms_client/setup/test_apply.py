@@ -116,6 +116,23 @@ def test_only_a_widening_needs_yes_in_a_script_and_a_terminal_always_asks(apply,
     assert "2 to create" in apply(write(BASIC), answer="y\n").stdout
 
 
+def test_a_setting_that_the_file_leaves_out_is_lost_only_with_consent(apply, write, admin, name):
+    admin.create_key(f"{name}.index", algorithm="HMAC_SHA256", allow_older_versions=True)
+    index = PREFIX + '[keys."NN.index"]\nalgorithm = "HMAC_SHA256"\n'
+    assert "! loses allow_older_versions, which the file leaves out" in apply(write(index), code=2).stdout
+    apply(write(index + "allow_older_versions = false"))
+
+
+def test_an_export_lets_no_other_cluster_generate_an_imported_secret(apply, write, admin, name):
+    key = admin.create_key(f"{name}.partner", algorithm="HMAC_SHA256", skip_initial_version=True)
+    imported = admin.import_version(key, bytes(range(32)))
+    admin.validate_version(imported)
+    admin.activate_version(imported)
+    exported = apply("--export", name).stdout
+    assert "no_version = true" in exported
+    apply(write(exported), "--dry-run")
+
+
 def test_a_role_that_leaves_the_file_loses_its_access_and_a_key_stays(apply, write, admin, server, name):
     apply(write(BASIC), "--yes")
     other = admin.create_policy(f"{name}-eu", [Rule(("crypto.random",))])

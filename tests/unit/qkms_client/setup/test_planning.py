@@ -141,6 +141,7 @@ def test_new_services_with_denies_of_their_own_need_no_temporary_records():
 @pytest.mark.parametrize(("algorithm", "needs_consent"), [("AES_256_GCM", False), ("ED25519", True)])
 def test_a_period_that_rotates_at_once_is_announced(algorithm, needs_consent):
     setup = declare({"keys/k": {"algorithm": algorithm, "rotation_period": timedelta(days=30)}})
-    plan = plan_setup(setup, build({"keys/k": {"algorithm": algorithm}}), NOW + timedelta(days=31))
+    key = {"algorithm": algorithm, "primary_time": NOW}
+    plan = plan_setup(setup, build({"keys/k": key}), NOW + timedelta(days=31))
     assert "begins its next rotation at once" in plan.changes[0].warnings[0]
     assert plan.widens == needs_consent

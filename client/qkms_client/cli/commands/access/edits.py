@@ -8,8 +8,9 @@ from dataclasses import replace
 
 import click
 
-from qkms.access_patterns import covers, fold_denied_keys
+from qkms.access_patterns import KEYLESS_ACTIONS, covers, fold_denied_keys, match_actions
 from qkms_client.types.access import Rule
+from qkms_client.widening.policies import describe_rule
 
 
 def edit_patterns(name: str, old: Sequence[str], added: Sequence[str], removed: Sequence[str]) -> tuple[str, ...]:
@@ -34,6 +35,9 @@ def edit_keys(name: str, rules: Sequence[Rule], added: Sequence[str], removed: S
     edited = [rule for rule in named if rule.allow] or named
     if len({frozenset(rule.keys) for rule in edited}) != 1 or edited[0].allow != any(r.allow for r in rules):
         raise click.UsageError(f"{name} has no single list of keys to edit; replace its rules with --file")
+    for rule in (each for each in rules if removed and each.allow and "*" in each.keys):
+        if any(not match_actions(action) <= KEYLESS_ACTIONS for action in rule.actions):
+            raise click.UsageError(f"{name} would still cover {removed[0]}, with {describe_rule(rule)}")
     old = edited[0].keys
     if not edited[0].allow:  # a deny ignores case
         removed = [each if each in old else each.lower() for each in removed]
