@@ -27,9 +27,10 @@ def is_same_address(one: str, other: str) -> bool:
 
 def _normalize(host: str) -> str:
     try:
-        return str(ip_address(host))
+        address = ip_address(host)
     except ValueError:
         return host.lower().removesuffix(".")
+    return str(getattr(address, "ipv4_mapped", None) or address)
 
 
 def split_address(address: str) -> tuple[str, int]:

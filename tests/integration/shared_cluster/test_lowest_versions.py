@@ -21,6 +21,7 @@ from packaging.version import Version
 
 from networks.wiretap import X25519MLKEM768, Wiretap, negotiated_group
 from qkms.addresses import split_address
+from qkms_client import Rule
 from qkms_dev.cluster.logins import write_login_variables
 from qkms_dev.cluster.waits import patient
 
@@ -130,11 +131,15 @@ def test_the_sdk_works_under_gevent(run, install):
 
 
 def test_a_service_logs_in(run, healthy):
+    healthy.operator.create_policy("dev-pod", [Rule(("crypto.random",))])
+    healthy.operator.create_role("dev-pod", principals=["spiffe://qkms.dev/service/dev-pod"], policies=["dev-pod"])
     try:
         words = shlex.split(write_login_variables(healthy.cluster, healthy.operator).read_text(), comments=True)
         run("log_in", QKMS_PROFILE=None, **dict(word.split("=", 1) for word in words if "=" in word))
     finally:
         healthy.operator.delete_issuer("dev")
+        healthy.operator.delete_role("dev-pod")
+        healthy.operator.delete_policy("dev-pod")
 
 
 def test_the_memory_server_works_with_protobuf_6(run, install):

@@ -27,7 +27,7 @@ STYLE = """
   --qk-old: #6b89a8; --qk-node: #1f5f99; --qk-paper: #ffffff; --qk-ink: #1d2733; --qk-root: #7440a8 }
 body.body--dark { --qk-good: #4cae7b; --qk-soft: #4b78a3; --qk-warn: #e0a040; --qk-bad: #e8705f; --qk-off: #5d6b7a;
   --qk-old: #55718d; --qk-node: #5aa0e0; --qk-paper: #121212; --qk-ink: #e4eaf1; --qk-root: #c39bf0 }
-body.body--dark .text-primary { --q-primary: var(--qk-node) }
+body.body--dark :is(.text-primary, .q-field) { --q-primary: var(--qk-node) }
 body.body--dark .text-negative { --q-negative: var(--qk-bad) }
 .qk-figure svg { width: 100%; height: auto }
 .qk-figure text { fill: var(--qk-ink); font: 13px system-ui, sans-serif }
