@@ -53,4 +53,7 @@ def erase(customer_id: UUID) -> None:
 
 def clear_erased(engine: Engine) -> int:
     """Run this daily. It frees the addresses of erased customers, and returns how many there are."""
-    return reencrypt(engine, Customer.email).erased
+    result = reencrypt(engine, Customer.email)
+    if result.failed:
+        raise RuntimeError(f"these rows need attention: {result.failed}")
+    return result.erased

@@ -17,7 +17,8 @@ from qkms_client.sqlalchemy import add_customer_check, reencrypt
 
 def upgrade() -> None:
     # The model refuses every statement until its table has the check.
-    customers = select(column("customer_id", Contact.customer_id.type)).select_from(table("contacts")).distinct()
+    owner = column("customer_id", Contact.customer_id.type)
+    customers = select(owner).select_from(table("contacts")).where(owner.is_not(None)).distinct()
     for customer_id in op.get_bind().scalars(customers).all():
         with suppress(KeyExists):
             kms.create_key(f"customer-{customer_id}", allow_leases=True)

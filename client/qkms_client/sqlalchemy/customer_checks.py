@@ -5,13 +5,14 @@ under the key of another customer, and none needs to be understood here.
 """
 
 import re
+from contextlib import suppress
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.engine import ExceptionContext
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.exc import InvalidRequestError, NoReferenceError
 from sqlalchemy.sql.compiler import SQLCompiler
 
 from qkms_client.sqlalchemy.owners import find_owner
@@ -44,7 +45,9 @@ def has_check(connection: sa.Connection, column: Any, schema: str | None) -> boo
     """Whether the database has the check for the column's present name, keys and customer."""
     kind = column.type
     require_supported(connection.dialect)
-    find_owner(column.table, kind._get_cells())
+    owner = find_owner(column.table, kind._get_cells())
+    if connection.dialect.name == "sqlite":
+        _require_fresh_ids(connection, owner, schema)
     cell, customer = map(re.escape, (column.name, kind.customer))
     # Each database returns the condition in its own spelling.
     ending = rf"[CAST(]*'@{kind.mark}/'\S* \|\| replace\((CAST\()?\"?{customer}[\": ]"
@@ -53,6 +56,23 @@ def has_check(connection: sa.Connection, column: Any, schema: str | None) -> boo
         spelling.search(each["sqltext"]) and not each.get("dialect_options")  # NOT VALID or NO INHERIT
         for each in sa.inspect(connection).get_check_constraints(column.table.name, schema)
     )
+
+
+def _require_fresh_ids(connection: sa.Connection, owner: sa.Column[Any], schema: str | None) -> None:
+    """Refuses ids that SQLite chooses without AUTOINCREMENT, in this table or in one that a foreign key names."""
+    sources = [owner]
+    for source in sources:
+        with suppress(NoReferenceError):
+            sources += [key.column for key in source.foreign_keys if key.column not in sources]
+        if source is source.table.autoincrement_column and source.type.compile(connection.dialect) == "INTEGER":
+            tables = sa.table("sqlite_master", sa.column("name"), sa.column("sql"), schema=schema)
+            query = sa.select(tables.c.sql).where(tables.c.name.collate("NOCASE") == source.table.name)
+            if (sql := connection.scalar(query)) and not re.search(r"(?i)\bAUTOINCREMENT\b", sql):
+                raise InvalidRequestError(
+                    f"SQLite reuses the {source.name} of a deleted row of {source.table.name}, so a new customer "
+                    "would get the key of an erased one. Create that table with sqlite_autoincrement=True, or "
+                    "use UUIDs"
+                )
 
 
 def require_supported(dialect: sa.Dialect) -> str:
@@ -94,7 +114,8 @@ def _explain_refusal(context: ExceptionContext) -> None:
         context.sqlalchemy_exception.add_note(
             "an encrypted value must be under the key of its row's customer. To move a row, assign the customer "
             "and all its encrypted values in one statement, as in update(Model).where(Model.id == 1).values("
-            "customer_id=8, email='ada@example.com')"
+            "customer_id=8, email='ada@example.com'). For a loaded object, call flag_modified on each unchanged "
+            "value. An upsert with RETURNING that sets a value needs a statement for each customer"
         )
 
 

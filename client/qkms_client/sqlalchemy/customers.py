@@ -10,6 +10,7 @@ the id is that of the row. It also proves the marks, so no cell has another name
 import os
 import re
 import time
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
@@ -30,7 +31,7 @@ DISABLED_S = 1.0
 _TEMPLATE = re.compile(r"(keys/[^{}]+)\{([^{}]+)\}([^{}]*)")
 _ID = re.compile(r"0|[1-9][0-9]{0,18}|[0-9a-f]{32}")
 _MARK_DIGITS = 6
-_CLEARED = FORMAT + bytes(4)
+CLEARED = FORMAT + bytes(4)
 """The beginning of a cell that `reencrypt` has cleared. No key has a version 0."""
 
 _REFUSED: WeakKeyDictionary[Client, dict[str, tuple[float, Unreadable]]] = WeakKeyDictionary()
@@ -66,7 +67,7 @@ class OwnCells(Cells):
 
     def build_cleared(self) -> bytes:
         """Returns a cell that reads as erased. Its random bytes conflict with no other row in a unique index."""
-        return _CLEARED + os.urandom(OVERHEAD - len(_CLEARED)) + self.ending
+        return CLEARED + os.urandom(OVERHEAD - len(CLEARED)) + self.ending
 
     def _open(self, cell: bytes) -> tuple[bytes, bytes] | e.QkmsError:
         """Accepts any mark of a column, because `reencrypt` also reads cells with a former name or index key."""
@@ -74,7 +75,7 @@ class OwnCells(Cells):
         start, end = 1 + _MARK_DIGITS, 1 + 2 * _MARK_DIGITS
         if ending != self.ending and ending != self.ending[:start] + ending[start:end] + self.ending[end:]:
             return _refuse_ending(self.name)
-        return e.KeyDeleted(f"{self.key} is erased") if body.startswith(_CLEARED) else super()._open(body)
+        return e.KeyDeleted(f"{self.key} is erased") if body.startswith(CLEARED) else super()._open(body)
 
 
 @dataclass
@@ -108,34 +109,29 @@ class CustomerCells(Cells):
             return own.decrypt(cell)
         except (e.KeyDeleted, e.KeyDisabled) as error:
             unreadable = Unreadable(own.key, isinstance(error, e.KeyDeleted))
-        if not cell.startswith(
-            _CLEARED
-        ):  # That says nothing about the key, which a restore may have brought back.
+        if not cell.startswith(CLEARED):  # That says nothing about the key, which a restore may bring back.
             refused = _REFUSED.setdefault(self._connect(), {})
             if len(refused) >= MAX_LEASES:
                 refused.clear()
             refused[own.key] = time.monotonic() + (BARRED_S if unreadable.is_erased else DISABLED_S), unreadable
         return unreadable
 
-    def require_found(self, sample: list[bytes]) -> None:
-        """Leaves out the cleared cells, which have no index."""
-        super().require_found([cell for cell in sample if not cell.startswith(_CLEARED)])
+    def require_found(self, sample: list[bytes]) -> bool:
+        """Tests only the cluster and the index's version, because the check proves the name and the index key."""
+        proof = self.read_sample(sample)
+        for cell, value in proof:
+            self._require_index(cell, value)
+        return bool(proof)
 
     def read_sample(self, cells: list[bytes]) -> list[tuple[bytes, bytes]]:
-        """Raises only if no customer's cell decrypts, because one customer's lost key must stop no other."""
-        foreign = None
-        for cell in cells:
-            try:
-                if isinstance(value := self.decrypt(cell), bytes):
-                    return [(cell, value)]
-            except (e.CiphertextRejected, e.KeyNotFound, e.VersionNotFound) as error:
-                foreign = error
-            except (e.PermissionDenied, *UNREADABLE):
-                pass
-        if foreign:
-            foreign.add_note(f"no sampled value of {self.name} decrypts; does the profile name the right cluster?")
-            raise foreign
-        return []
+        """Returns the cell that proves the cluster, with its value, or nothing if the sample is inconclusive."""
+        return find_proof(self.name, ((cell, self._try_decrypt(cell)) for cell in cells))
+
+    def _try_decrypt(self, cell: bytes) -> object:
+        try:
+            return self.decrypt(cell)
+        except (e.PermissionDenied, *self._OF_ONE_CUSTOMER) as error:
+            return error
 
     def fetch_heads(self) -> dict[int, bytes]:
         """The keys of different customers have different versions."""
@@ -153,6 +149,34 @@ def build_cells(source: Any, key: str, index_key: str | None, name: str) -> Cell
     if index_key and "{" in index_key:
         raise ValueError("index_key must be one key for all customers, or else a search could miss rows")
     return (CustomerCells if "{" in key else Cells)(source, key, index_key, name)
+
+
+def find_proof(name: str, results: Iterable[tuple[bytes, object]]) -> list[tuple[bytes, bytes]]:
+    """Takes one cell of each customer, with its value or error. Returns the first that proves the cluster, if any.
+
+    Only a value that decrypts is a proof, because another cluster may have erased customers with the same ids.
+    A process with the wrong profile may have written a few rows, so as many must decrypt as have been foreign.
+
+    Without a proof, it raises the error of a foreign cell, unless that is the only customer, who may be damaged.
+    Otherwise it raises PermissionDenied if that has kept it from trying a cell.
+    """
+    readable = 0
+    foreign: list[e.QkmsError] = []
+    others: list[object] = []
+    for cell, result in results:
+        if isinstance(result, bytes):
+            if (readable := readable + 1) >= len(foreign):
+                return [(cell, result)]
+        elif isinstance(result, e.CiphertextRejected | e.KeyNotFound | e.VersionNotFound):
+            foreign.append(result)
+        else:
+            others.append(result)
+    if foreign and len(foreign) + len(others) > 1:
+        foreign[0].add_note(f"too few values of {name} decrypt; does the profile name the right cluster?")
+        raise foreign[0]
+    if denied := next((each for each in others if isinstance(each, e.PermissionDenied)), None):
+        raise denied
+    return []
 
 
 def _refuse_ending(name: str) -> e.QkmsError:

@@ -6,6 +6,7 @@ rows show that. They are a sample: only `reencrypt` reads every row.
 
 import time
 from collections.abc import Callable
+from functools import lru_cache
 from math import inf
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -13,13 +14,15 @@ from weakref import WeakKeyDictionary
 import sqlalchemy as sa
 from sqlalchemy.exc import DBAPIError
 
+from qkms_client.errors import PermissionDenied
 from qkms_client.sqlalchemy.cells import Cells
-from qkms_client.sqlalchemy.stored import BINARY, Unconverted, fetch_beside, find_execution, find_schema
+from qkms_client.sqlalchemy.customers import CLEARED
+from qkms_client.sqlalchemy.stored import BINARY, Stored, Unconverted, fetch_beside, find_execution, find_schema
 
 WINDOW_ROWS = 500
 """The sample comes from this many rows at each end of the table, so an empty column costs no full scan."""
 AGAIN_S = 60.0
-"""Time until a sample that has met `statement_timeout` is tried again, as when a policy hides most rows."""
+"""Time until a sample is tried again that has met `statement_timeout`, or that the process may not decrypt."""
 
 _SAMPLE_ROWS = 8
 _CANCELLED = "57014"
@@ -40,33 +43,48 @@ def require_searchable(cells: Cells, searched: Any) -> None:
 
 
 def check_once(execution: Any, column: Any, check: Callable[[list[bytes]], object]) -> None:
-    """Passes a sample of the column to `check`, unless it has accepted one from this engine and schema."""
+    """Passes a sample of the column to `check`, until that returns a true value for this engine and schema."""
     due = _DUE.setdefault(execution.dialect, {})
     table = column.table
     place = find_schema(execution, table), table.name, column.name, column.type._static_cache_key, check.__name__
     if time.monotonic() < due.get(place, -inf):
         return
     try:
-        sample = fetch_sample(column, lambda query: fetch_beside(execution, query))
+        if check(_fetch_sample(execution, column)):
+            due[place] = inf
+    except PermissionDenied:  # A search needs only the index key, and each refused call is audited.
+        due[place] = time.monotonic() + AGAIN_S
     except DBAPIError as error:
         cause: Any = error.orig  # Each driver keeps the code elsewhere.
         if _CANCELLED in str([getattr(cause, "sqlstate", ""), getattr(cause, "pgcode", ""), cause.args]):
             due[place] = time.monotonic() + AGAIN_S
         raise
-    check(sample)
-    due[place] = inf
 
 
-def fetch_sample(column: Any, fetch: Callable[[sa.Select[Any]], Any]) -> list[bytes]:
-    """Returns a few stored values of a column, each of another customer. One that is not binary becomes empty."""
+def _fetch_sample(execution: Any, column: Any) -> list[bytes]:
+    """Returns a few stored values of a column. One that is not binary becomes empty."""
+    rows = fetch_beside(execution, _build_sampling(column))
+    distinct = dict.fromkeys(bytes(value) if isinstance(value, BINARY) else value for (value,) in rows)
+    return [value if isinstance(value, bytes) else b"" for value in distinct]
+
+
+@lru_cache
+def _build_sampling(column: Any) -> sa.Select[Any]:
+    """Returns the query for a sample. It is cached, because an inconclusive sample is repeated.
+
+    With a key for each customer, it takes one each of the lowest and the highest ids, and none that is cleared.
+    """
     owners = [each.label("owner") for each in column.table.c if each.name == column.type.customer]
     first = sa.select(sa.type_coerce(column, Unconverted()).label("cell"), *owners).limit(WINDOW_ROWS)
     last = first.order_by(*(key.desc() for key in column.table.primary_key))
     rows = sa.union_all(*(each.subquery().select() for each in (first, last))).subquery()
-    query = sa.select(rows.c.cell).where(rows.c.cell.is_not(None))
+    query = sa.select(rows.c.cell).where(rows.c.cell.is_not(None)).limit(_SAMPLE_ROWS)
     if owners:
-        rows = query.add_columns(sa.func.row_number().over(partition_by=rows.c.owner).label("place")).subquery()
-        query = sa.select(rows.c.cell).where(rows.c.place == 1)
-    query = query.limit(_SAMPLE_ROWS)
-    distinct = dict.fromkeys(bytes(value) if isinstance(value, BINARY) else value for (value,) in fetch(query))
-    return [value if isinstance(value, bytes) else b"" for value in distinct]
+        place = sa.func.row_number().over(partition_by=rows.c.owner).label("place")
+        is_kept = sa.func.substr(rows.c.cell, 1, len(CLEARED)) != sa.literal(CLEARED, Stored())
+        rows = sa.select(rows, place).where(is_kept).subquery()
+        up, down = (sa.func.row_number().over(order_by=each) for each in (rows.c.owner, rows.c.owner.desc()))
+        rows = sa.select(rows.c.cell, up.label("up"), down.label("down")).where(rows.c.place == 1).subquery()
+        is_at_end = (rows.c.up <= _SAMPLE_ROWS) | (rows.c.down <= _SAMPLE_ROWS)
+        query = sa.select(rows.c.cell).where(is_at_end).order_by(rows.c.up)
+    return query

@@ -33,6 +33,7 @@ from qkms_client.sqlalchemy import (
     customers,
     reencrypt,
     render_item,
+    searches,
 )
 from qkms_client.testing import MemoryServer
 from qkms_client.types.access import AuditChain
@@ -249,15 +250,20 @@ def test_an_erased_customer_stops_nothing_and_reencrypt_frees_the_address(db, km
 
 
 @only_sqlite
-def test_the_grace_period_clears_nothing(db, kms, prefix, engine, restart, monkeypatch):
+def test_the_grace_period_clears_nothing_and_counts_only_outdated_rows(
+    db, kms, prefix, engine, restart, monkeypatch
+):
     monkeypatch.setattr(customers, "DISABLED_S", 0)
     key = kms.erase_key(f"{prefix}-1")
     db = restart()
     assert db.read() == [(1, Unreadable(key.name, is_erased=False)), (2, BOB)]
+    assert reencrypt(engine, db.User.email) == Reencryption(0, 0, {})
+    kms.rotate_key(f"{prefix}-index")
     result = reencrypt(engine, db.User.email)
-    assert (result.rewritten, result.remaining, result.erased) == (0, 1, 0)
-    assert "KEY_DISABLED" in result.failed[1,]
+    assert (result.rewritten, result.remaining, result.erased) == (1, 1, 0)
+    assert "run reencrypt again" in result.failed[1,]
     kms.enable_key(kms.restore_key(key))
+    assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {})
     assert db.read() == ROWS
 
 
@@ -290,6 +296,236 @@ def test_another_cluster_that_has_erased_the_same_id_is_no_erasure(db, prefix, e
             with pytest.raises((e.KeyNotFound, e.CiphertextRejected)):
                 use()
     assert db.read() == ROWS
+
+
+@pytest.fixture
+def staging():
+    with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as other:
+        yield other
+
+
+def add_customers(db, kms, prefix, ids):
+    for each in ids:
+        kms.create_key(f"{prefix}-{each}", allow_leases=True)
+    db.add(*((each, str(each)) for each in ids))
+
+
+def damage(db, customer):
+    [(cell,)] = db.run("SELECT email FROM users WHERE customer_id = :id", {"id": customer})
+    cell = bytearray(cell)
+    cell[60] ^= 1
+    db.run("UPDATE users SET email = :cell WHERE customer_id = :id", {"cell": bytes(cell), "id": customer})
+
+
+@both
+def test_cleared_rows_do_not_hide_the_wrong_cluster(db, kms, prefix, engine, staging, monkeypatch):
+    monkeypatch.setattr(searches, "_SAMPLE_ROWS", 1)
+    add_customers(db, kms, prefix, (4, 5, 6))
+    for customer in (1, 6):
+        erase(kms, prefix, customer)
+    assert reencrypt(engine, db.User.email).erased == 2
+    erase(staging, create_keys(staging, (3, 4), prefix), 4)
+    wrong = connect(engine, user := define_user(staging, prefix))
+    for use in (
+        lambda: wrong.run(sa.select(user.email).where(user.customer_id == 4)),
+        lambda: wrong.find(BOB),
+        lambda: wrong.add((3, BOB)),
+        lambda: reencrypt(engine, user.email),
+    ):
+        with pytest.raises(e.KeyNotFound, match="the right cluster"):
+            use()
+    assert (4, "4") in db.read()
+
+
+@only_sqlite
+def test_an_inconclusive_sample_is_taken_again(kms, prefix, engine, staging):
+    wrong = connect(engine, user := define_user(staging, create_keys(staging, (1,), prefix)))
+    erase(staging, prefix, 1)
+    user.metadata.create_all(engine)
+    uses = (lambda: wrong.run(sa.select(user.email).where(user.id == 1)), lambda: wrong.find(BOB))
+    assert [use() for use in uses] == [[], []]
+    fill(engine, define_user(kms, prefix))
+    for use in uses:
+        with pytest.raises(e.KeyNotFound):
+            use()
+
+
+@only_sqlite
+def test_a_row_that_the_wrong_cluster_has_written_does_not_prove_it(db, kms, prefix, engine, staging):
+    add_customers(db, kms, prefix, (4,))
+    db.run(sa.update(db.User), [{"id": each, "note": "kept"} for each in (1, 2, 3)])
+    erase(staging, create_keys(staging, (1, 5), prefix), 1)
+    wrong = connect(engine, user := define_user(staging, prefix))
+    wrong.run(sa.insert(user).values(customer_id=5, note="stray"))
+    for use in (lambda: wrong.run(sa.select(user.note).where(user.id == 1)), lambda: reencrypt(engine, user.note)):
+        with pytest.raises(e.KeyNotFound):
+            use()
+    assert db.run(sa.select(db.User.note).where(db.User.id == 1)) == [("kept",)]
+
+
+@both
+def test_a_move_to_other_keys_clears_nothing_under_the_wrong_cluster(db, prefix, engine, staging):
+    erase(staging, create_keys(staging, (1, 2), prefix), 1)
+    stored = db.run("SELECT email FROM users ORDER BY id")
+    drop_checks(engine)
+    user = define_user(staging, prefix, key=prefix + "-new-{customer_id}")
+    with pytest.raises(e.CiphertextRejected, match="the right cluster"):
+        reencrypt(engine, user.email, from_key=prefix + "-{customer_id}")
+    assert db.run("SELECT email FROM users ORDER BY id") == stored
+
+
+@both
+@pytest.mark.parametrize("nullable", [True, False])
+def test_if_no_value_decrypts_reencrypt_only_shows_what_frees_the_rows(db, kms, prefix, engine, restart, nullable):
+    gone = [(each, erase(kms, prefix, each)) for each in (1, 2)]
+    db = restart()
+    db.User.__table__.c.email.nullable = nullable
+    assert db.read() == gone
+    result = reencrypt(engine, db.User.email)
+    assert (result.rewritten, result.remaining) == (0, 2)
+    db.run(result.failed[1,].rpartition(": ")[2])
+    assert db.run("SELECT count(*), count(email) FROM users") == [(1 + nullable, 1)]
+    db.add((3, ADA))
+    assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {}, erased=1)
+
+
+@both
+@pytest.mark.parametrize("is_cleared", [True, False])
+def test_a_damaged_customer_after_erased_ones_stops_no_other(db, kms, prefix, engine, restart, is_cleared):
+    add_customers(db, kms, prefix, range(4, 11))
+    for customer in (1, 2, 4, 5, 6, 7, 8):
+        erase(kms, prefix, customer)
+    if is_cleared:
+        reencrypt(engine, db.User.email)
+    damage(db, 9)
+    db = restart()
+    assert db.run(sa.select(db.User.email).where(db.User.email == "10")) == [("10",)]
+    db.add((3, EVE))
+    result = reencrypt(engine, db.User.email)
+    assert (list(result.failed), result.erased) == ([(8,)], 7)
+
+
+@only_sqlite
+def test_the_only_customer_stops_no_sign_up_if_it_is_damaged(db, restart):
+    db.run("DELETE FROM users WHERE id = 2")
+    damage(db, 1)
+    db = restart()
+    db.add((2, BOB))
+    assert db.find(BOB) == [2]
+
+
+@only_sqlite
+def test_a_process_that_may_only_search_is_not_refused_at_each_search(engine):
+    with MemoryServer([Rule(("crypto.mac",), ("*",))], timeout_s=patient(15)) as server, server.admin() as admin:
+        prefix = create_keys(admin)
+        fill(engine, define_user(admin, prefix))
+        with server.client("finder") as kms:
+            db = connect(engine, define_user(kms, prefix))
+            assert db.find(ADA) == [1]
+            statements = []
+            sa.event.listen(engine, "before_cursor_execute", lambda *each: statements.append(each[2]))
+            assert db.find(BOB) == [2]
+            assert len(statements) == 1
+
+
+@only_sqlite
+@pytest.mark.parametrize("column", ["id", "customer_id"])
+def test_ids_that_sqlite_reuses_are_refused(kms, prefix, engine, column):
+    def define(**options):
+        metadata = sa.MetaData()
+        sa.Table("customers", metadata, sa.Column("id", sa.Integer, primary_key=True), **options)
+        return sa.Table(
+            "users",
+            metadata,
+            sa.Column("id", sa.Integer, primary_key=True),
+            sa.Column("customer_id", sa.ForeignKey("customers.id")),
+            sa.Column("email", EncryptedString(kms, f"{prefix}-{{{column}}}")),
+            **options,
+        )
+
+    reusing, sound = define(), define(sqlite_autoincrement=True)
+    reusing.metadata.create_all(engine)
+    with engine.begin() as connection:
+        for table in (reusing, sound):  # The database decides, not the model.
+            with pytest.raises(InvalidRequestError, match="sqlite_autoincrement=True, or use UUIDs"):
+                connection.execute(table.insert())
+        reusing.metadata.drop_all(connection)
+        sound.metadata.create_all(connection)
+        connection.execute(sound.insert().values(id=1, customer_id=1, email=ADA))
+
+
+@both
+def test_a_move_from_one_key_clears_erased_customers_and_names_rows_without_one(kms, prefix, engine, restart):
+    kms.create_key(shared := f"{prefix}-all")
+    fill(engine, define_user(kms, prefix, key=shared)).add((None, EVE), (-1, "negative"))
+    gone = erase(kms, prefix, 1)
+    db = restart()
+    result = reencrypt(engine, db.User.email, from_key=shared)
+    assert (result.rewritten, result.remaining, result.erased) == (2, 2, 1)
+    assert list(result.failed) == [(3,), (4,)]
+    db.run("DELETE FROM users WHERE id > 2")
+    with engine.begin() as connection:
+        for column in (db.User.email, db.User.note):
+            add_customer_check(connection, column)
+    assert db.read() == [(1, gone), (2, BOB)]
+
+
+@only_sqlite
+def test_the_plaintext_of_an_erased_customer_is_never_cleared(kms, prefix, engine):
+    db = connect(engine, define_user(kms, prefix))
+    db.run("CREATE TABLE users (id integer PRIMARY KEY, customer_id integer, email blob, note blob)")
+    db.run("INSERT INTO users VALUES (1, 1, 'a', NULL), (2, 2, 'b', NULL)")
+    erase(kms, prefix, 1)
+    for _ in range(2):
+        result = reencrypt(engine, db.User.email, from_plaintext=True)
+        assert result.failed[1,].endswith("UPDATE users SET email=NULL WHERE customer_id = 1")
+
+
+@only_sqlite
+def test_the_guides_migration_creates_no_key_for_a_row_without_a_customer(engine, staging, monkeypatch):
+    create_keys(staging, (), "users")
+    staging.create_key("users")
+    fill(engine, define_user(staging, "users", key="users", table="contacts")).add((None, EVE))
+    contact = define_user(staging, "users", key="customer-{customer_id}", table="contacts")
+    monkeypatch.setitem(sys.modules, "models", SimpleNamespace(Contact=contact, kms=staging))
+    with engine.connect() as connection:
+        context = MigrationContext.configure(connection, opts={"transactional_ddl": True})
+        with Operations.context(context), context.begin_transaction(), pytest.raises(RuntimeError, match="3,"):
+            run_path(str(EXAMPLES / "migrations/key_for_each_customer.py"))["upgrade"]()
+    with pytest.raises(e.KeyNotFound):
+        staging.get_key("customer-None")
+
+
+@both
+def test_the_advice_for_a_loaded_object_moves_it(db, engine):
+    with orm.Session(engine) as session:
+        session.get(db.User, 1).customer_id = 3
+        with pytest.raises(DBAPIError, match="flag_modified"):
+            session.commit()
+        session.rollback()
+        user = session.get(db.User, 1)
+        user.customer_id = 3
+        orm.attributes.flag_modified(user, "email")
+        session.commit()
+    assert db.read() == [(3, ADA), (2, BOB)]
+
+
+@both
+def test_the_advice_for_an_upsert_with_returning_works(db, engine):
+    table = db.User.__table__
+    upsert = build_insert(engine, table).on_conflict_do_update(index_elements=["id"], set_={"note": "new"})
+    rows = [{"id": each, "customer_id": each} for each in (1, 2)]
+    with pytest.raises(DBAPIError, match="a statement for each customer"):
+        db.run(upsert.returning(table.c.id), rows)
+    assert [db.run(upsert.returning(table.c.id), row) for row in rows] == [[(1,)], [(2,)]]
+
+
+@only_sqlite
+def test_one_parameter_for_two_columns_is_refused(db):
+    table = db.User.__table__
+    statement = table.update().where(table.c.id == 1).values(email=sa.bindparam("v"), note=sa.bindparam("v"))
+    with pytest.raises(InvalidRequestError, match="use one for each"):
+        db.run(statement, {"v": EVE})
 
 
 @only_sqlite
