@@ -62,6 +62,7 @@ async def test_no_label_turns_a_key_into_a_kmip_object_that_never_rotates(node):
     await node.admin.create_tenant("pay", max_rotation_period=YEAR)
     with pytest.raises(errors.InvalidField, match="a KMIP object"):
         await node.admin.create_key("pay.kmip-a", labels={"kmip": "object"}, rotation_period=YEAR)
+    await node.admin.create_key("pay.other", labels={"kmip": "object"}, rotation_period=YEAR)
     await node.admin.create_key("pay.kmip-a", rotation_period=YEAR)
     with pytest.raises(errors.InvalidField, match="tenants/pay requires"):
         await node.admin.update_key("pay.kmip-a", add_labels={"kmip": "object"})

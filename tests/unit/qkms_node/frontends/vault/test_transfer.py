@@ -313,7 +313,7 @@ async def test_import_with_every_hash_and_without_rotation(node):
 
 async def test_import_respects_own_keys_and_quotas(tmp_path):
     async with frontend_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",), keys=("*",)),)) as node:
-        await node.admin.create_policy("own", [access.Rule(("keys.*",), own_keys=True)])
+        await node.admin.create_policy("own", [access.Rule(("keys.*",), ("*",), own_keys=True)])
         await node.admin.create_role("bob", principals=[BOB.uri], policies=["own"])
         await node.admin.create_tenant("team", max_versions=5)
         await node.admin.import_vault_backup("theirs", make_backup())
