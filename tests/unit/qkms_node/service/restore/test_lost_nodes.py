@@ -112,3 +112,10 @@ def test_the_operator_chooses_if_a_revocation_may_lock_somebody_out(lost, monkey
 def test_a_drill_under_another_root_is_not_asked(lost):
     question, _ = restore(save(lost), is_recent=False, root="9" * 64)
     assert question == ""
+
+
+def test_an_empty_inventory_does_not_prove_that_nobody_is_locked_out(lost):
+    backup = save(lost)
+    backup.certificates.become({})
+    question, _ = restore(backup, is_recent=False, root="b" * 64)
+    assert "may lock somebody out" in question
