@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Any
 
 from qkms.pki.development import Identity
-from qkms_client import Grade
+from qkms_client import Grade, Rule
 from qkms_dev.cluster.config import EVERY_KME, EVERY_NODE, Table
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.layout import Layout, open_layout
-from qkms_dev.cluster.logins import write_login_variables
+from qkms_dev.cluster.logins import SUBJECT, write_login_variables
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
@@ -79,6 +79,8 @@ def deploy(folder: Path, on_progress: OnProgress) -> Iterator[Deployment]:
         world.operator.init_recovery(shares=3, threshold=2, node=layout.nodes[0])
         world.payments.create_key(KEY, allow_leases=True, rotation_period=timedelta(seconds=10))
         write_login_variables(cluster, world.operator)
+        world.operator.create_policy(SUBJECT, [Rule(("crypto.encrypt", "crypto.decrypt"), (KEY,))])
+        world.operator.create_role(SUBJECT, principals=[Identity("service", SUBJECT).uri], policies=[SUBJECT])
         path = write_endpoints_file(layout, cluster.network, cluster.authority, world.operator)
         assert path is not None
 

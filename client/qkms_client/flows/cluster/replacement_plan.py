@@ -198,7 +198,8 @@ def _check_free(cluster: Membership, new: Member, old: Member) -> None:
         for name in _UNIQUE if other.id != old.id else ():
             value = getattr(new, name)
             addresses = (other.raft_address, other.rpc_address) if name.endswith("address") else ()
-            if value == getattr(other, name) or any(is_same_address(value, each) for each in addresses):
+            known = filter(None, addresses)  # A member that is being removed may have none.
+            if value == getattr(other, name) or any(is_same_address(value, each) for each in known):
                 raise MemberExists(f"{name} {value} is that of {other.id}")
 
 

@@ -7,4 +7,5 @@ from qkms_node.ledger import commands as c
 
 @FEW_AND_MANY
 def test_access_in_any_order(examples: int) -> None:
-    run(AccessInAnyOrder, examples, only_ever=frozenset({c.RegisterAuditKey, c.AdvanceTime}))
+    """This machine has many commands, so it needs more runs until each has taken effect."""
+    run(AccessInAnyOrder, 3 * examples, only_ever=frozenset({c.RegisterAuditKey, c.AdvanceTime}))
