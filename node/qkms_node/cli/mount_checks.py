@@ -4,9 +4,9 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from qkms.detached import start_detached
 from qkms.fs import lookup
 from qkms.fs.disks import Disks
+from qkms.system.detached import start_detached
 from qkms_node.cli.unit import read_setting
 from qkms_node.config import layout
 from qkms_node.config.node import Config

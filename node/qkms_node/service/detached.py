@@ -1,11 +1,11 @@
-"""Awaits work that may never return; `qkms.detached` explains it."""
+"""Awaits work that may never return; `qkms.system.detached` explains it."""
 
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
 
-from qkms.detached import start_detached
+from qkms.system.detached import start_detached
 
 
 class _Daemons(Executor):

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 from typing import Any
 
 from qkms import system
-from qkms.detached import start_detached
+from qkms.system.detached import start_detached
 
 KEEP_S = 60.0
 """How long a look-up serves further callers, if those before them have given up."""

@@ -78,7 +78,7 @@ def test_the_last_columns_follow_their_row_and_identifiers_stay_whole():
 
 
 def test_no_command_aligns_columns_by_itself():
-    folder = Path(output.__file__).parent
+    folder = Path(output.__file__).parents[1]
     aligning = [p.name for p in folder.rglob("*.py") if re.search(r"\.[lr]just\(|:[<>^][\d{]", p.read_text())]
     assert sorted(aligning) == ["main.py", "output.py"]
 
