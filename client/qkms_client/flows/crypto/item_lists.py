@@ -54,18 +54,18 @@ class Kind(NamedTuple):
 class Item[T_co]:
     """One call of a batch, with a result of type T_co. Its repr hides the arguments, which may be secret."""
 
-    start: Callable[..., Flow[T_co]]
+    flow: Callable[..., Flow[T_co]]
     """Makes the call alone. It takes the client's state, `arguments` and the time limit."""
-    arguments: tuple[Any, ...]
+    arguments: tuple[Any, ...] = ()
     """A closure over these would triple the objects that the garbage collector visits for each item."""
     kind: tuple[Any, ...] | None = None
     """What the item shares with like ones, if it can be sent in a list with them."""
     values: tuple[Any, ...] = ()
     context: Mapping[str, str] | None = None
 
-    def flow(self, shared: SharedState, timeout: float | None) -> Flow[T_co]:
+    def start(self, shared: SharedState, timeout: float | None) -> Flow[T_co]:
         """Returns the flow that makes this call alone."""
-        return self.start(shared, *self.arguments, timeout)
+        return self.flow(shared, *self.arguments, timeout)
 
     def __bool__(self) -> bool:
         """An item would otherwise be true, so `if batch.verify(...)` would accept any signature."""

@@ -31,7 +31,7 @@ def run(shared: SharedState, items: Sequence[Item[Any]], timeout: float | None) 
     """Returns the result or QkmsError of each item. Raises ValueError before anything is sent."""
     messages, unlisted = pack(items) if len(items) > 1 else ([], [*range(len(items))])
     for position in unlisted if messages else ():
-        next(items[position].flow(shared, timeout))  # only to check its arguments
+        next(items[position].start(shared, timeout))  # only to check its arguments
     results: list[Any] = [None] * len(items)
     allowed = shared.timeout if timeout is None else timeout
     least = min(allowed, shared.attempt_timeout)  # every call gets its first attempt
@@ -53,7 +53,7 @@ def run(shared: SharedState, items: Sequence[Item[Any]], timeout: float | None) 
         if outcome.is_settled:
             deadline = now + allowed
     if unlisted:
-        flows = [items[position].flow(shared, max(deadline - now, least)) for position in unlisted]
+        flows = [items[position].start(shared, max(deadline - now, least)) for position in unlisted]
         for position, result in zip(unlisted, (yield from batch.run(flows)), strict=True):
             results[position] = result
     return results
