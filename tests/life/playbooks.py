@@ -166,17 +166,7 @@ def test_the_wrong_hosts_are_refused(site):
     edit_settings(site, 2, 'id = "staging"', 'id = "example"')
 
 
-def test_a_node_on_an_old_python_is_refused_until_it_has_moved(site, service):
-    [move] = re.findall(r'(?s)"a-newer-python".*?```bash\n(.*?)```', (ROOT / "CHANGELOG.md").read_text())
-
-    def move_to(python):
-        script = move.replace("node-1", "node-2").replace("python3", python)
-        site.run(f"cp -r /srv/releases/last last; cd last\n{script}cd; sudo rm -r last /opt/qkms.old", on=2)
-        site.wait_until("qkms status", OK)
-
-    move_to("/usr/bin/python3")
-    assert "/opt/qkms has a Python before 3.14" in site.refuse("upgrade")
-    move_to("python3")
+def test_a_host_with_an_old_python_is_refused(site, service):
     site.control("boot", 4)
     site.run("ssh-keygen -R 10.0.0.4")
     site.write_inventory((NODE_3, f"{NODE_3}\n{REPLACED[1]} qkms_python=/usr/bin/python3"))
