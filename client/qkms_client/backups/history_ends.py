@@ -126,7 +126,8 @@ def describe_uncompared(history: StoredHistory, problem: str) -> str:
     """Returns the warning for a history whose last state is unknown."""
     return (
         f"the end of history {history.id}, at {format_time(history.last_time)}, is not compared with the restored "
-        f"state: {problem}. Repeat its revocations, denies and compromises that this report does not have"
+        f"state: {problem}. Its later key versions stay out. Repeat its revocations, denies and compromises that "
+        "this report does not have"
     )
 
 

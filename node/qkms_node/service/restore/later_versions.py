@@ -8,7 +8,7 @@ Later keys stay out. The intruder may have chosen their creator, and they would 
 """
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
 from typing import NamedTuple
@@ -17,7 +17,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from qkms_node.keys.secret import RootSecret
-from qkms_node.ledger.commands import RecoverVersions, Request
+from qkms_node.ledger.commands import RecoverVersions, Request, select_methods
+from qkms_node.ledger.facts import Restore
 from qkms_node.ledger.keys.discarding import original_id
 from qkms_node.ledger.keys.internal import INTERNAL
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
@@ -30,6 +31,7 @@ from qkms_node.service.restore.upload import OpenedLedger
 
 MAX_NAMES = 1_000
 """The number of keys and versions that one `qkms backup recover` takes."""
+_ADD_MATERIAL = select_methods(Restore.ADDS_MATERIAL)
 _ENDED = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
 
 type Place = tuple[str, int]
@@ -83,6 +85,12 @@ class LaterVersions:
                     self._found.setdefault(place, _Found(version, other.chains.get((holder, number), ""), source))
                 else:
                     self._left_out.add(f"{key_id}/versions/{number}")
+
+    def note_unseen(self, records: Iterable[Mutation]) -> None:
+        """Names the keys that got versions in records after the last state that could be opened."""
+        for record in (each for each in records if each.method in _ADD_MATERIAL):
+            if record.resource.startswith("keys/") and record.resource_id not in INTERNAL:
+                self._left_out.add(record.resource_id)
 
     def settle(self, own: State, records: Sequence[Mutation], findings: Findings) -> None:
         """Reports the versions that will come back, and tells the operator how to get the others."""

@@ -164,6 +164,19 @@ async def test_the_keys_of_the_last_two_seconds_come_back(site, monkeypatch, cop
             assert (await kms.decrypt(name, await kms.encrypt(name, b"new"))).plaintext == b"new"
 
 
+async def test_later_versions_in_a_state_that_is_not_opened_are_named(site):
+    async with site.run() as kms:
+        await kms.create_key("payments")
+        await site.start()
+        await site.wait_until_written()
+        moment = await pass_time()
+        await kms.create_key("later")
+        await site.wait_until_written()
+        await kms.rotate_key("payments")
+    async with restored(site, moment, folders=[], revoke_lost_cas=True) as (_, report):
+        assert any("backup recover FOLDER later payments`" in each.text for each in report.unapplied)
+
+
 async def test_a_node_of_0_13_gets_no_frame_from_after_the_time(site, monkeypatch):
     """It would ignore `spans_until`, and merge that frame."""
     prepare = Restoring._prepare
