@@ -108,6 +108,9 @@ def test_a_call_that_a_disabled_key_has_refused_saves_the_version(server: Memory
 
         kms.enable_version(key, 1)
         kms.retire_version(key, 1)
+        with pytest.raises(e.IllegalTransition, match="while the whole key is disabled"):
+            kms.retire_version(key, 1, quiet=NOW)
+        kms.enable_key(key)
         assert kms.retire_version(key, 1, quiet=NOW).version.state is VersionState.DESTROY_SCHEDULED
 
 

@@ -402,7 +402,39 @@ def test_a_damaged_customer_after_erased_ones_stops_no_other(db, kms, prefix, en
     assert db.run(sa.select(db.User.email).where(db.User.email == "10")) == [("10",)]
     db.add((3, EVE))
     result = reencrypt(engine, db.User.email)
-    assert (list(result.failed), result.erased) == ([(8,)], 7)
+    assert (8,) in result.failed
+    assert result.erased == (7 if is_cleared else 0), "a value that does not decrypt may be another cluster's"
+    db.run("DELETE FROM users WHERE customer_id = 9")
+    assert reencrypt(engine, db.User.email).erased == 7
+
+
+@only_sqlite
+def test_a_first_row_that_the_wrong_cluster_has_written_clears_no_other(db, kms, prefix, engine, staging):
+    add_customers(db, kms, prefix, (4,))
+    erase(staging, create_keys(staging, (1, 2), prefix), 2)
+    user = define_user(staging, prefix)
+    [stray] = user.email.type._get_cells().encrypt_all([(1, b"stray")])
+    db.run("UPDATE users SET email = :cell WHERE customer_id = 1", {"cell": stray})
+    assert reencrypt(engine, user.email).rewritten == 0
+    assert db.run(sa.select(db.User.email).where(db.User.id == 2)) == [(BOB,)]
+
+
+@only_sqlite
+def test_a_value_under_a_disabled_key_remains(db, kms, prefix, engine):
+    kms.disable_key(kms.rotate_key(f"{prefix}-1").key)
+    assert reencrypt(engine, db.User.email).remaining == 1
+
+
+@only_postgresql
+@pytest.mark.parametrize("level", ["AUTOCOMMIT", "SERIALIZABLE"])
+def test_reencrypt_runs_on_psycopg_under_any_isolation_level(db, kms, prefix, engine, level):
+    kms.rotate_key(f"{prefix}-1")
+    with run_pgbouncer(engine.url) as url:
+        strict = sa.create_engine(url, isolation_level=level)
+        try:
+            assert reencrypt(strict, db.User.email) == Reencryption(1, 0, {})
+        finally:
+            strict.dispose()
 
 
 @only_sqlite
