@@ -15,10 +15,12 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 def test_each_node_serves_new_customers_and_clears_erased_ones(healthy, tmp_path):
     operator = healthy.operator
-    prefix = create_keys(operator, ())
+    prefix = create_keys(operator, (0,))
     engine = sa.create_engine(f"sqlite:///{tmp_path}/users.db", poolclass=sa.NullPool)
-    define_user(operator, prefix).metadata.create_all(engine)
-    for customer, node in enumerate(healthy.nodes):
+    user = define_user(operator, prefix)
+    user.metadata.create_all(engine)
+    connect(engine, user).add((0, "bob@example.com"))  # A live customer proves the cluster.
+    for customer, node in enumerate(healthy.nodes, 1):
         with Client(replace(operator.profile, endpoints={node: healthy.cluster.network.rpc(node)})) as kms:
             db = connect(engine, define_user(kms, prefix))
             key = operator.create_key(f"{prefix}-{customer}", allow_leases=True)
@@ -26,5 +28,5 @@ def test_each_node_serves_new_customers_and_clears_erased_ones(healthy, tmp_path
             assert db.read()[-1] == (customer, "ada@example.com")
             assert db.find("ada@example.com") == [customer + 1]
             operator.erase_key(key, grace=timedelta())
-            assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {}, erased=customer + 1)
+            assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {}, erased=customer)
             assert db.read()[-1] == (customer, Unreadable(key.name, is_erased=True))
