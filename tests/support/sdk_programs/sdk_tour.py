@@ -242,6 +242,7 @@ def encrypt_a_column():
 
         class Contact(Base):
             __tablename__ = "contacts"
+            __table_args__ = ({"sqlite_autoincrement": True},)
             id: Mapped[int] = mapped_column(primary_key=True)
             email: Mapped[str] = mapped_column(EncryptedString(kms, prefix + "-{id}"))
 
