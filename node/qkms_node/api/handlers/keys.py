@@ -291,7 +291,7 @@ def convert_key(keys: Keys, outcome: Outcome) -> pb.Key:
     is_alone = bool(
         primary and primary.grade is not Grade.IMPORTED and key.primary == keys.first_number(key.key_id)
     )
-    return messages.key(key, KeyFacts(keys.describe(key).first, primary, lacks_imports=is_alone))
+    return messages.key(key, KeyFacts(keys.find_object_version(key), primary, lacks_imports=is_alone))
 
 
 def convert_version(keys: Keys, key_id: str, outcome: Outcome) -> pb.KeyVersion:

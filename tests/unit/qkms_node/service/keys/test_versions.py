@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from basics.eventually import eventually
 from qkms_node.access.guard import Guard
+from qkms_node.api.handlers.keys import convert_key
 from qkms_node.assembly.foundation import now_ms
 from qkms_node.config.sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
@@ -23,6 +24,7 @@ from qkms_node.keys.hierarchy.root import commitment
 from qkms_node.keys.hierarchy.version import CheckValueMismatch
 from qkms_node.keys.secret import RootSecret, VersionSecret
 from qkms_node.ledger import commands as c
+from qkms_node.service.keys import lifecycle
 from qkms_node.service.keys import versions as module
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.lifecycle import Keys
@@ -244,3 +246,11 @@ async def test_a_cached_version_ends_when_a_snapshot_disables_its_key(
     world.store.restore(ahead.snapshot())()
     with pytest.raises(QkmsError, match="disabled"):
         await world.open(key_id)
+
+
+async def test_the_response_to_a_rotation_does_not_scan_the_versions(world: World, monkeypatch) -> None:
+    """Otherwise each rotation of a key would cost more than the one before."""
+    key_id = await world.create("AES_256_GCM")
+    monkeypatch.setattr(lifecycle, "lacks_imports", lambda *_: pytest.fail("the versions were scanned"))
+    outcome = await world.keys.rotate(request(), key_id, 1)
+    assert convert_key(world.keys, outcome).primary_version == 2
