@@ -59,8 +59,9 @@ jwks = "keys.json"
 def write(tmp_path, name):
     (tmp_path / "keys.json").write_text(json.dumps(Issuer().jwk))
 
-    def write(text, encoding="utf-8", file="setup.toml"):
-        (tmp_path / file).write_bytes(text.replace("NN", name).encode(encoding))
+    def write(text, encoding="utf-8", file="setup.toml", *, is_export=False):
+        # An export has random base64, in which the placeholder may occur.
+        (tmp_path / file).write_bytes((text if is_export else text.replace("NN", name)).encode(encoding))
         return str(tmp_path / file)
 
     return write
@@ -91,7 +92,7 @@ def test_a_second_run_and_an_export_change_nothing(apply, write, admin, name):
     assert apply(write(FULL), "--dry-run").stdout == "Nothing differs.\n"
     exported = apply("--export", name).stdout
     assert "spiffe" not in exported
-    assert not admin.apply_setup(write(exported, "utf-16")).steps
+    assert not admin.apply_setup(write(exported, "utf-16", is_export=True)).steps
 
 
 def test_every_kind_of_record_is_updated(apply, write, server, name):
@@ -103,7 +104,7 @@ def test_every_kind_of_record_is_updated(apply, write, server, name):
     widening = [each["name"].partition("/")[0] for each in plan["changes"] if each["widenings"]]
     assert widening == ["tenants", "keys", "policies", "issuers"]
     apply(write(changed), "--dry-run")
-    apply(write(apply("--export", name).stdout), "--dry-run")
+    apply(write(apply("--export", name).stdout, is_export=True), "--dry-run")
     apply(write(FULL), "--yes")
     apply(write(FULL), "--dry-run")
 
@@ -130,7 +131,7 @@ def test_an_export_lets_no_other_cluster_generate_an_imported_secret(apply, writ
     admin.activate_version(imported)
     exported = apply("--export", name).stdout
     assert "no_version = true" in exported
-    apply(write(exported), "--dry-run")
+    apply(write(exported, is_export=True), "--dry-run")
 
 
 def test_a_role_that_leaves_the_file_loses_its_access_and_a_key_stays(apply, write, admin, server, name):
@@ -227,7 +228,7 @@ def test_the_manager_of_one_tenant_applies_its_keys(apply, write, admin, name):
     admin.create_policy(f"m-{name}", [Rule(("keys.*",), (f"{name}.*",))])
     admin.create_role(f"m-{name}", principals=[f"spiffe://qkms.dev/service/{name}"], policies=[f"m-{name}"])
     assert "you may not list policies and roles" in apply(write(PREFIX + KEY), caller=name).stdout
-    apply(write(apply("--export", name, caller=name).stdout), "--dry-run", caller=name)
+    apply(write(apply("--export", name, caller=name).stdout, is_export=True), "--dry-run", caller=name)
     apply(write(BASIC), "--yes", caller=name, code=3)
 
 
