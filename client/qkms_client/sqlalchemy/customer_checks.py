@@ -17,7 +17,6 @@ from sqlalchemy.sql.compiler import SQLCompiler
 
 from qkms_client.sqlalchemy.owners import find_owner
 from qkms_client.sqlalchemy.rendering import render
-from qkms_client.sqlalchemy.searches import check_once
 from qkms_client.sqlalchemy.stored import find_schema
 
 TABLE_NAMES: set[str] = set()
@@ -93,7 +92,7 @@ def _require_checks(connection: Any, cursor: Any, sql: str, parameters: Any, con
         return
     if "_qkms_customers" not in vars(compiled):
         vars(compiled)["_qkms_customers"] = _list_columns(compiled)
-    for column, is_read in vars(compiled)["_qkms_customers"]:
+    for column in vars(compiled)["_qkms_customers"]:
         schema = find_schema(context, column.table)
         place = schema, column.table.name, column.name, column.type.mark, column.type.customer
         if place not in (passed := _PASSED.setdefault(connection.dialect, set())):
@@ -104,8 +103,6 @@ def _require_checks(connection: Any, cursor: Any, sql: str, parameters: Any, con
                     "add_customer_check(connection, Model.column). In place of a view, use its table"
                 )
             passed.add(place)
-        if is_read:  # Another cluster may have erased a customer with the same id.
-            check_once(context, column, column.type._cells.read_sample)
 
 
 @event.listens_for(sa.Engine, "handle_error")
@@ -119,14 +116,12 @@ def _explain_refusal(context: ExceptionContext) -> None:
         )
 
 
-def _list_columns(compiled: SQLCompiler) -> list[tuple[Any, bool]]:
-    """Returns such columns of all tables in a statement, and whether its result has their values."""
+def _list_columns(compiled: SQLCompiler) -> list[Any]:
+    """Returns such columns of all tables in a statement."""
     if not any(name in compiled.string for name in tuple(TABLE_NAMES)):
         return []
     options = {"column_keys": compiled.column_keys, "for_executemany": compiled.for_executemany}
     elements = [node.element for node in render(compiled.statement, compiled.dialect, None, **options).walk()]
     tables = [*elements, *(each.table for each in elements if isinstance(each, sa.UpdateBase | sa.ColumnClause))]
     columns = {column for each in tables if isinstance(each, sa.TableClause) for column in each._deannotate().c}
-    read = [getattr(each.type, "_cells", None) for each in compiled._result_columns]
-    found = [(each, getattr(each.type, "_cells", None)) for each in columns]
-    return [(each, cells in read) for each, cells in found if cells and cells.customer]
+    return [each for each in columns if (cells := getattr(each.type, "_cells", None)) and cells.customer]

@@ -1,16 +1,18 @@
 """The cells of a column with a key for each customer, as in "customer-{customer_id}". Knows nothing of SQL.
 
-    cell   = [index] || ciphertext || ending
+    cell   = [index] || ciphertext || the key's time of creation (6) || ending
     ending = "@" || mark of the keys' names || mark of the column || "/" || the customer's id
 
 The id chooses the key, so a cell can be read without its row. The column's check, not this module, proves that
 the id is that of the row. It also proves the marks, so no cell has another name or index key than the model.
+
+Another cluster may have erased a customer with the same id. So a value counts as erased only if the erased key was
+created at the time that the cell names.
 """
 
 import os
 import re
 import time
-from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
@@ -24,6 +26,7 @@ from qkms_client import errors as e
 from qkms_client.flows.crypto.lease_book import BARRED_S, MAX_LEASES
 from qkms_client.sqlalchemy.cells import UNREADABLE, Cells
 from qkms_client.sync.client import Client
+from qkms_client.types import Encrypted
 
 DISABLED_S = 1.0
 """Time for which a disabled key is not asked for again, so that its rows do not cost a call each."""
@@ -31,11 +34,13 @@ DISABLED_S = 1.0
 _TEMPLATE = re.compile(r"(keys/[^{}]+)\{([^{}]+)\}([^{}]*)")
 _ID = re.compile(r"0|[1-9][0-9]{0,18}|[0-9a-f]{32}")
 _MARK_DIGITS = 6
+_TIME_BYTES = 6
+_FOREIGN = (e.CiphertextRejected, e.KeyNotFound, e.VersionNotFound)
 CLEARED = FORMAT + bytes(4)
 """The beginning of a cell that `reencrypt` has cleared. No key has a version 0."""
 
-_REFUSED: WeakKeyDictionary[Client, dict[str, tuple[float, Unreadable]]] = WeakKeyDictionary()
-"""By the name of a key, until when its values are unreadable without a call."""
+_REFUSED: WeakKeyDictionary[Client, dict[tuple[str, int], tuple[float, Unreadable]]] = WeakKeyDictionary()
+"""By the name of a key and its time of creation, until when its values are unreadable without a call."""
 
 
 @dataclass(frozen=True)
@@ -69,13 +74,35 @@ class OwnCells(Cells):
         """Returns a cell that reads as erased. Its random bytes conflict with no other row in a unique index."""
         return CLEARED + os.urandom(OVERHEAD - len(CLEARED)) + self.ending
 
+    def read_create_ms(self, cell: bytes) -> int:
+        """Returns when the key was created under which a cell was written."""
+        return int.from_bytes(cell[-len(self.ending) - _TIME_BYTES : -len(self.ending)])
+
+    def _build_tail(self, encrypted: Encrypted) -> bytes:
+        if not encrypted.key_create_ms:
+            raise e.UpgradeRequired(
+                f"{self.name} has a key for each customer, which needs nodes of 0.14.0; upgrade them"
+            )
+        return encrypted.key_create_ms.to_bytes(_TIME_BYTES) + self.ending
+
+    def _attribute(self, error: e.QkmsError, cell: bytes) -> e.QkmsError:
+        is_ended = isinstance(error, e.KeyDeleted | e.KeyDisabled) and not cell.startswith(CLEARED)
+        if is_ended and error.metadata.get("create_ms") != str(self.read_create_ms(cell)):
+            return e.KeyNotFound(
+                f"a value of {self.name} was written under another {self.key} than the one that is erased or "
+                "disabled here; check that the profile names the right cluster, or else delete the row"
+            )
+        return error
+
     def _open(self, cell: bytes) -> tuple[bytes, bytes] | e.QkmsError:
         """Accepts any mark of a column, because `reencrypt` also reads cells with a former name or index key."""
         body, ending = cell[: -len(self.ending)], cell[-len(self.ending) :]
         start, end = 1 + _MARK_DIGITS, 1 + 2 * _MARK_DIGITS
         if ending != self.ending and ending != self.ending[:start] + ending[start:end] + self.ending[end:]:
             return _refuse_ending(self.name)
-        return e.KeyDeleted(f"{self.key} is erased") if body.startswith(CLEARED) else super()._open(body)
+        if body.startswith(CLEARED):
+            return e.KeyDeleted(f"{self.key} is erased")
+        return super()._open(body[:-_TIME_BYTES])
 
 
 @dataclass
@@ -103,29 +130,42 @@ class CustomerCells(Cells):
         """Returns the value, or Unreadable. Other failures raise, so that no outage looks like an erasure."""
         if not (own := self._recall(cell[-33:].rpartition(b"/")[2])):
             raise _refuse_ending(self.name)
-        if _REFUSED and (known := _REFUSED.get(self._connect(), {}).get(own.key)) and time.monotonic() < known[0]:
-            return known[1]
+        if _REFUSED:
+            known = _REFUSED.get(self._connect(), {}).get((own.key, own.read_create_ms(cell)))
+            if known and time.monotonic() < known[0]:
+                return known[1]
         try:
             return own.decrypt(cell)
         except (e.KeyDeleted, e.KeyDisabled) as error:
+            if (meant := own._attribute(error, cell)) is not error:
+                raise meant from error
             unreadable = Unreadable(own.key, isinstance(error, e.KeyDeleted))
         if not cell.startswith(CLEARED):  # That says nothing about the key, which a restore may bring back.
             refused = _REFUSED.setdefault(self._connect(), {})
             if len(refused) >= MAX_LEASES:
                 refused.clear()
-            refused[own.key] = time.monotonic() + (BARRED_S if unreadable.is_erased else DISABLED_S), unreadable
+            until = time.monotonic() + (BARRED_S if unreadable.is_erased else DISABLED_S)
+            refused[own.key, own.read_create_ms(cell)] = until, unreadable
         return unreadable
 
     def require_found(self, sample: list[bytes]) -> bool:
-        """Tests only the cluster and the index's version, because the check proves the name and the index key."""
-        proof = self.read_sample(sample)
-        for cell, value in proof:
-            self._require_index(cell, value)
-        return bool(proof)
+        """Tests only the cluster and the index's version, because the check proves the name and the index key.
 
-    def read_sample(self, cells: list[bytes]) -> list[tuple[bytes, bytes]]:
-        """Returns the cell that proves the cluster, with its value, or nothing if the sample is inconclusive."""
-        return find_proof(self.name, ((cell, self._try_decrypt(cell)) for cell in cells))
+        The sample has one cell of each customer. Most decide, because a cell may be damaged, and a process with
+        the wrong profile may have written a few.
+        """
+        results = [self._try_decrypt(cell) for cell in sample]
+        foreign = [each for each in results if isinstance(each, _FOREIGN)]
+        if len(foreign) > sum(isinstance(each, bytes | Unreadable) for each in results):
+            foreign[0].add_note(f"too few values of {self.name} decrypt; does the profile name the right cluster?")
+            raise foreign[0]
+        for cell, result in zip(sample, results, strict=True):
+            if isinstance(result, bytes):
+                self._require_index(cell, result)
+                return True
+        if denied := next((each for each in results if isinstance(each, e.PermissionDenied)), None):
+            raise denied
+        return False
 
     def _try_decrypt(self, cell: bytes) -> object:
         try:
@@ -149,34 +189,6 @@ def build_cells(source: Any, key: str, index_key: str | None, name: str) -> Cell
     if index_key and "{" in index_key:
         raise ValueError("index_key must be one key for all customers, or else a search could miss rows")
     return (CustomerCells if "{" in key else Cells)(source, key, index_key, name)
-
-
-def find_proof(name: str, results: Iterable[tuple[bytes, object]]) -> list[tuple[bytes, bytes]]:
-    """Takes one cell of each customer, with its value or error. Returns the first that proves the cluster, if any.
-
-    Only a value that decrypts is a proof, because another cluster may have erased customers with the same ids.
-    A process with the wrong profile may have written a few rows, so as many must decrypt as have been foreign.
-
-    Without a proof, it raises the error of a foreign cell, unless that is the only customer, who may be damaged.
-    Otherwise it raises PermissionDenied if that has kept it from trying a cell.
-    """
-    readable = 0
-    foreign: list[e.QkmsError] = []
-    others: list[object] = []
-    for cell, result in results:
-        if isinstance(result, bytes):
-            if (readable := readable + 1) >= len(foreign):
-                return [(cell, result)]
-        elif isinstance(result, e.CiphertextRejected | e.KeyNotFound | e.VersionNotFound):
-            foreign.append(result)
-        else:
-            others.append(result)
-    if foreign and len(foreign) + len(others) > 1:
-        foreign[0].add_note(f"too few values of {name} decrypt; does the profile name the right cluster?")
-        raise foreign[0]
-    if denied := next((each for each in others if isinstance(each, e.PermissionDenied)), None):
-        raise denied
-    return []
 
 
 def _refuse_ending(name: str) -> e.QkmsError:

@@ -5,7 +5,6 @@ rows show that. They are a sample: only `reencrypt` reads every row.
 """
 
 import time
-from collections.abc import Callable
 from functools import lru_cache
 from math import inf
 from typing import Any
@@ -39,18 +38,18 @@ def require_searchable(cells: Cells, searched: Any) -> None:
         table = getattr(column, "table", None)
         # The guard refuses a union with another column.
         if isinstance(table, sa.Table) and getattr(column.type, "name", None) == cells.name:
-            check_once(execution, table.c[column.key], cells.require_found)
+            _check_once(execution, table.c[column.key], cells)
 
 
-def check_once(execution: Any, column: Any, check: Callable[[list[bytes]], object]) -> None:
-    """Passes a sample of the column to `check`, until that returns a true value for this engine and schema."""
+def _check_once(execution: Any, column: Any, cells: Cells) -> None:
+    """Tests a sample of the column, until one is conclusive for this engine and schema."""
     due = _DUE.setdefault(execution.dialect, {})
     table = column.table
-    place = find_schema(execution, table), table.name, column.name, column.type._static_cache_key, check.__name__
+    place = find_schema(execution, table), table.name, column.name, column.type._static_cache_key
     if time.monotonic() < due.get(place, -inf):
         return
     try:
-        if check(_fetch_sample(execution, column)):
+        if cells.require_found(_fetch_sample(execution, column)):
             due[place] = inf
     except PermissionDenied:  # A search needs only the index key, and each refused call is audited.
         due[place] = time.monotonic() + AGAIN_S

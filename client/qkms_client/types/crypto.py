@@ -10,12 +10,16 @@ from qkms_client.types.header import Header
 
 @frozen
 class Encrypted:
-    """A ciphertext with the key version and grade that protect it."""
+    """A ciphertext with the key version and grade that protect it.
+
+    `key_create_ms`: when the key was created, which tells it from another cluster's key of the same name.
+    """
 
     ciphertext: bytes
     version: int
     grade: Grade
     header: Header | None = field(default=None, compare=False, repr=False)
+    key_create_ms: int = field(default=0, compare=False, repr=False)
 
 
 @frozen

@@ -53,12 +53,16 @@ class CryptoItems:
 
     def encrypt(self, principal: str, request: pb.EncryptRequest, items: Items) -> Served[pb.EncryptResponse]:
         """Yields ciphertexts."""
-        ciphertexts, algorithm, version, effective = self._encryption.encrypt(
+        ciphertexts, key, version, effective = self._encryption.encrypt(
             principal, _read_id(request), map(_read_plaintext, items), read_consistency(request)
         )
-        header = self._headers.make(effective)
-        grade = show_grade(algorithm, version)
-        return pb.EncryptResponse(header=header, version=version.version, grade=grade), ciphertexts
+        response = pb.EncryptResponse(
+            header=self._headers.make(effective),
+            version=version.version,
+            grade=show_grade(key.algorithm, version),
+            key_create_ms=key.create_ms,
+        )
+        return response, ciphertexts
 
     def decrypt(self, principal: str, request: pb.DecryptRequest, items: Items) -> Served[pb.DecryptResponse]:
         """Yields plaintexts. The ciphertexts must name one version."""

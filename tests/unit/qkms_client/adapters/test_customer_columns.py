@@ -283,18 +283,23 @@ def test_an_outage_or_a_missing_permission_is_no_erasure(engine, skipped_pauses)
 
 
 @only_sqlite
-@pytest.mark.parametrize("known", [(1,), (1, 2)])
-def test_another_cluster_that_has_erased_the_same_id_is_no_erasure(db, prefix, engine, known):
+@pytest.mark.parametrize("grace", [timedelta(), timedelta(days=1)])
+@pytest.mark.parametrize(("known", "erased"), [((1,), (1,)), ((1, 2), (1,)), ((1, 2), (1, 2))])
+def test_another_cluster_that_has_erased_the_same_id_is_no_erasure(db, prefix, engine, known, erased, grace):
     with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as other:
-        erase(other, create_keys(other, known, prefix), 1)
+        create_keys(other, known, prefix)
+        for customer in erased:
+            other.erase_key(f"{prefix}-{customer}", grace=grace)
         wrong = connect(engine, user := define_user(other, prefix))
         for use in (
             lambda: wrong.run(sa.select(user.email).where(user.id == 1)),
             lambda: wrong.find(ADA),
-            lambda: reencrypt(engine, user.email, customer=1),
         ):
-            with pytest.raises((e.KeyNotFound, e.CiphertextRejected)):
+            with pytest.raises(e.KeyNotFound, match="the right cluster"):
                 use()
+        result = reencrypt(engine, user.email, customer=1)
+        assert (result.rewritten, result.remaining, result.erased) == (0, 1, 0)
+        assert "the right cluster" in result.failed[1,]
     assert db.read() == ROWS
 
 
@@ -330,10 +335,10 @@ def test_cleared_rows_do_not_hide_the_wrong_cluster(db, kms, prefix, engine, sta
         lambda: wrong.run(sa.select(user.email).where(user.customer_id == 4)),
         lambda: wrong.find(BOB),
         lambda: wrong.add((3, BOB)),
-        lambda: reencrypt(engine, user.email),
     ):
         with pytest.raises(e.KeyNotFound, match="the right cluster"):
             use()
+    assert reencrypt(engine, user.email).rewritten == 0
     assert (4, "4") in db.read()
 
 
@@ -357,9 +362,10 @@ def test_a_row_that_the_wrong_cluster_has_written_does_not_prove_it(db, kms, pre
     erase(staging, create_keys(staging, (1, 5), prefix), 1)
     wrong = connect(engine, user := define_user(staging, prefix))
     wrong.run(sa.insert(user).values(customer_id=5, note="stray"))
-    for use in (lambda: wrong.run(sa.select(user.note).where(user.id == 1)), lambda: reencrypt(engine, user.note)):
-        with pytest.raises(e.KeyNotFound):
-            use()
+    with pytest.raises(e.KeyNotFound):
+        wrong.run(sa.select(user.note).where(user.id == 1))
+    result = reencrypt(engine, user.note)
+    assert (result.rewritten, result.remaining, result.erased) == (0, 3, 0)
     assert db.run(sa.select(db.User.note).where(db.User.id == 1)) == [("kept",)]
 
 
@@ -369,24 +375,44 @@ def test_a_move_to_other_keys_clears_nothing_under_the_wrong_cluster(db, prefix,
     stored = db.run("SELECT email FROM users ORDER BY id")
     drop_checks(engine)
     user = define_user(staging, prefix, key=prefix + "-new-{customer_id}")
-    with pytest.raises(e.CiphertextRejected, match="the right cluster"):
-        reencrypt(engine, user.email, from_key=prefix + "-{customer_id}")
+    assert "the right cluster" in reencrypt(engine, user.email, from_key=prefix + "-{customer_id}").failed[1,]
     assert db.run("SELECT email FROM users ORDER BY id") == stored
 
 
 @both
-@pytest.mark.parametrize("nullable", [True, False])
-def test_if_no_value_decrypts_reencrypt_only_shows_what_frees_the_rows(db, kms, prefix, engine, restart, nullable):
+def test_reencrypt_frees_the_addresses_even_if_every_customer_is_erased(db, kms, prefix, engine, restart):
     gone = [(each, erase(kms, prefix, each)) for each in (1, 2)]
     db = restart()
-    db.User.__table__.c.email.nullable = nullable
     assert db.read() == gone
-    result = reencrypt(engine, db.User.email)
-    assert (result.rewritten, result.remaining) == (0, 2)
-    db.run(result.failed[1,].rpartition(": ")[2])
-    assert db.run("SELECT count(*), count(email) FROM users") == [(1 + nullable, 1)]
+    assert reencrypt(engine, db.User.email) == Reencryption(2, 0, {}, erased=2)
     db.add((3, ADA))
-    assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {}, erased=1)
+
+
+@only_sqlite
+def test_an_erased_value_does_not_vouch_for_one_of_another_cluster(db, kms, prefix, engine, staging):
+    wrong = connect(engine, user := define_user(staging, create_keys(staging, (1,), prefix)))
+    wrong.run(sa.insert(user).values(customer_id=1, note="stray"))
+    db.run(sa.update(db.User).where(db.User.id == 1).values(note="kept"))
+    gone = erase(staging, prefix, 1)
+    with Client(staging.profile) as restarted:
+        wrong = connect(engine, user := define_user(restarted, prefix))
+        assert wrong.run(sa.select(user.note).where(user.id == 3)) == [(gone,)]
+        with pytest.raises(e.KeyNotFound, match="the right cluster"):
+            wrong.run(sa.select(user.note).where(user.id == 1))
+
+
+@only_sqlite
+def test_reencrypt_ties_values_to_a_key_that_was_imported_into_another_cluster(engine, staging):
+    with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as former:
+        import_keys(former)
+        db = connect(engine, define_user(former, "fixed"))
+        db.User.metadata.create_all(engine)
+        db.add((7, ADA))
+    import_keys(staging)
+    db = connect(engine, define_user(staging, "fixed"))
+    assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {})
+    gone = erase(staging, "fixed", 7)
+    assert db.read() == [(7, gone)]
 
 
 @both
@@ -402,10 +428,7 @@ def test_a_damaged_customer_after_erased_ones_stops_no_other(db, kms, prefix, en
     assert db.run(sa.select(db.User.email).where(db.User.email == "10")) == [("10",)]
     db.add((3, EVE))
     result = reencrypt(engine, db.User.email)
-    assert (8,) in result.failed
-    assert result.erased == (7 if is_cleared else 0), "a value that does not decrypt may be another cluster's"
-    db.run("DELETE FROM users WHERE customer_id = 9")
-    assert reencrypt(engine, db.User.email).erased == 7
+    assert (list(result.failed), result.erased) == ([(8,)], 7)
 
 
 @only_sqlite
@@ -416,6 +439,8 @@ def test_a_first_row_that_the_wrong_cluster_has_written_clears_no_other(db, kms,
     [stray] = user.email.type._get_cells().encrypt_all([(1, b"stray")])
     db.run("UPDATE users SET email = :cell WHERE customer_id = 1", {"cell": stray})
     assert reencrypt(engine, user.email).rewritten == 0
+    with pytest.raises(e.KeyNotFound, match="the right cluster"):
+        connect(engine, user).find(BOB)
     assert db.run(sa.select(db.User.email).where(db.User.id == 2)) == [(BOB,)]
 
 
@@ -438,12 +463,11 @@ def test_reencrypt_runs_on_psycopg_under_any_isolation_level(db, kms, prefix, en
 
 
 @only_sqlite
-def test_the_only_customer_stops_no_sign_up_if_it_is_damaged(db, restart):
+def test_the_only_customer_is_not_missed_under_the_wrong_cluster(db, prefix, engine, staging):
     db.run("DELETE FROM users WHERE id = 2")
-    damage(db, 1)
-    db = restart()
-    db.add((2, BOB))
-    assert db.find(BOB) == [2]
+    wrong = connect(engine, define_user(staging, create_keys(staging, (1,), prefix)))
+    with pytest.raises(e.CiphertextRejected, match="the right cluster"):
+        wrong.find(ADA)
 
 
 @only_sqlite
@@ -503,14 +527,18 @@ def test_a_move_from_one_key_clears_erased_customers_and_names_rows_without_one(
 
 
 @only_sqlite
-def test_the_plaintext_of_an_erased_customer_is_never_cleared(kms, prefix, engine):
+@pytest.mark.parametrize("nullable", [True, False])
+def test_the_plaintext_of_an_erased_customer_is_never_cleared(kms, prefix, engine, nullable):
     db = connect(engine, define_user(kms, prefix))
+    db.User.__table__.c.email.nullable = nullable
     db.run("CREATE TABLE users (id integer PRIMARY KEY, customer_id integer, email blob, note blob)")
     db.run("INSERT INTO users VALUES (1, 1, 'a', NULL), (2, 2, 'b', NULL)")
     erase(kms, prefix, 1)
     for _ in range(2):
         result = reencrypt(engine, db.User.email, from_plaintext=True)
-        assert result.failed[1,].endswith("UPDATE users SET email=NULL WHERE customer_id = 1")
+        assert list(result.failed) == [(1,)]
+    db.run(result.failed[1,].rpartition(": ")[2])
+    assert db.run("SELECT count(*), count(email) FROM users") == [(1 + nullable, 1)]
 
 
 @only_sqlite
@@ -798,11 +826,11 @@ RECORDED = {
         (
             "b113435c1000000001b93c819f96d32201fc00eb09466839bacacf49a950e7890100000001dc8adefdd9a278062cae271f87"
             "d690004cabad403570a0333b5677152ad9cd4619bc49452ada52370e6dcc82dc7b1540273af12c4726ed957902ec43a77a68"
-            "616bf9dc01b358647d77eaa7fb7746dd3658f705dab0eca2403165643537633332356432612f37"
+            "616bf9dc01b358647d77eaa7fb7746dd3658f705dab0eca2019e0c5a7b40403165643537633332356432612f37"
         ),
         (
             "01000000015b20fc4a777e85fc7dc55e8c10b50d3d25a53f481be2bda9e749223447675b06d9901db9b1c460eb5c6cdd1039"
-            "326a3018b78e95714787308145702321c30ed1c5244b8dab24e390dd80d557403165643537636565653030332f37"
+            "326a3018b78e95714787308145702321c30ed1c5244b8dab24e390dd80d557019e0c5a7b40403165643537636565653030332f37"
         ),
     ),
     2: (
@@ -832,7 +860,7 @@ def test_recorded_cells_have_the_documented_format_and_stay_readable(engine):
     with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as kms:
         import_keys(kms)
         options = {"context": {"use": "columns"}, "aad": b"\0\x0busers.email" + cell[:32]}
-        assert kms.decrypt("fixed-7", cell[32:].removesuffix(ending), **options).plaintext == ADA.encode()
+        assert kms.decrypt("fixed-7", cell[32:].removesuffix(ending)[:-6], **options).plaintext == ADA.encode()
         db = connect(engine, define_user(kms, "fixed"))
         db.User.metadata.create_all(engine)
         for number, cells in RECORDED.items():
@@ -843,3 +871,7 @@ def test_recorded_cells_have_the_documented_format_and_stay_readable(engine):
         rows = db.run(sa.select(db.User.email, db.User.note).order_by("id"))
         assert rows == [(ADA, "note"), (Unreadable("keys/fixed-7", is_erased=True), None)]
         assert db.find(ADA) == [1]
+        db.run(sa.update(db.User).where(db.User.id == 1).values(email=BOB))
+        [(written,)] = db.run("SELECT email FROM users WHERE id = 1")
+        create_ms = round(kms.get_key("fixed-7").create_time.timestamp() * 1000)
+        assert bytes(written).endswith(create_ms.to_bytes(6) + ending)
