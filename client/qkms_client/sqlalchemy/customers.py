@@ -149,28 +149,32 @@ class CustomerCells(Cells):
         return unreadable
 
     def require_found(self, sample: list[bytes]) -> bool:
-        """Tests only the cluster and the index's version, because the check proves the name and the index key.
+        """Tests only the cluster and the index's version, because the check proves the name and the index key."""
+        for cell, value in self._read_sample(sample)[:1]:
+            self._require_index(cell, value)
+            return True
+        return False
 
-        The sample has one cell of each customer. Most decide, because a cell may be damaged, and a process with
-        the wrong profile may have written a few.
-        """
-        results = [self._try_decrypt(cell) for cell in sample]
+    def require_cluster(self, sample: list[bytes]) -> bool:
+        """Keeps a process with the wrong profile from writing values that the right cluster cannot read."""
+        return bool(self._read_sample(sample))
+
+    def _read_sample(self, cells: list[bytes]) -> list[tuple[bytes, bytes]]:
+        """Takes one cell of each customer. Most decide, because a few may be damaged. Raises PermissionDenied."""
+        results = [self._try_decrypt(cell) for cell in cells]
         foreign = [each for each in results if isinstance(each, _FOREIGN)]
         if len(foreign) > sum(isinstance(each, bytes | Unreadable) for each in results):
-            foreign[0].add_note(f"too few values of {self.name} decrypt; does the profile name the right cluster?")
+            foreign[0].add_note(
+                f"too few values of {self.name} decrypt; does the profile name the right cluster? If so, "
+                "repair or delete the rows that reencrypt names in `failed`"
+            )
             raise foreign[0]
-        for cell, result in zip(sample, results, strict=True):
-            if isinstance(result, bytes):
-                self._require_index(cell, result)
-                return True
-        if denied := next((each for each in results if isinstance(each, e.PermissionDenied)), None):
-            raise denied
-        return False
+        return [(cell, value) for cell, value in zip(cells, results, strict=True) if isinstance(value, bytes)]
 
     def _try_decrypt(self, cell: bytes) -> object:
         try:
             return self.decrypt(cell)
-        except (e.PermissionDenied, *self._OF_ONE_CUSTOMER) as error:
+        except self._OF_ONE_CUSTOMER as error:
             return error
 
     def fetch_heads(self) -> dict[int, bytes]:

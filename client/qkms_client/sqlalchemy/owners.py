@@ -12,12 +12,14 @@ from sqlalchemy.exc import ArgumentError, InvalidRequestError
 from sqlalchemy.sql import operators
 
 from qkms_client.sqlalchemy.cells import Cells
+from qkms_client.sqlalchemy.searches import require_writable
 from qkms_client.sqlalchemy.stored import fetch_beside, find_execution, find_local
 
 
 class _Plan(NamedTuple):
     """The parameters of a statement that give the customer, or else the primary key of the row that has it."""
 
+    column: sa.Column[Any]
     owner: sa.Column[Any]
     names: list[str]
     row: dict[sa.Column[Any], str]
@@ -50,6 +52,9 @@ def choose_cells(cells: Cells) -> Cells | None:
             f"execute(insert(Model), [{{'{cells.customer}': 7, ...}}, ...]), or update(Model).where(Model."
             f"{cells.customer} == 7).values(...), or change a loaded object"
         )
+    if plan and id(cells) not in (sampled := vars(execution).setdefault("_qkms_sampled", set())):
+        sampled.add(id(cells))
+        require_writable(execution, cells, plan.column)
     return cells.of(given.pop())
 
 
@@ -63,7 +68,8 @@ def _find_plan(compiled: Any, cells: Cells) -> _Plan | None:
 def _build_plan(compiled: Any, cells: Cells) -> _Plan | None:
     statement = compiled.dml_compile_state.statement
     table = statement.table._deannotate()
-    if not isinstance(table, sa.Table) or not any(getattr(each.type, "_cells", 0) == cells for each in table.c):
+    columns = [each for each in table.c if getattr(each.type, "_cells", 0) == cells]
+    if not (isinstance(table, sa.Table) and columns):
         return None  # The value is meant for another table, whose check nobody has looked for.
     owner = find_owner(table, cells)
     pattern = re.compile(rf"{re.escape(owner.key)}(_m\d+)?")
@@ -80,7 +86,7 @@ def _build_plan(compiled: Any, cells: Cells) -> _Plan | None:
     }
     row = {each: equated[each] for each in table.primary_key if each in equated}
     names = assigned or ([equated[owner]] if owner in equated else [])
-    return _Plan(owner, names, row if len(row) == len(table.primary_key) else {})
+    return _Plan(columns[0], owner, names, row if len(row) == len(table.primary_key) else {})
 
 
 def _list_conditions(criteria: Iterable[Any]) -> Iterator[sa.BinaryExpression[Any]]:

@@ -5,6 +5,7 @@ rows show that. They are a sample: only `reencrypt` reads every row.
 """
 
 import time
+from collections.abc import Callable
 from functools import lru_cache
 from math import inf
 from typing import Any
@@ -14,9 +15,17 @@ import sqlalchemy as sa
 from sqlalchemy.exc import DBAPIError
 
 from qkms_client.errors import PermissionDenied
-from qkms_client.sqlalchemy.cells import Cells
+from qkms_client.sqlalchemy.cells import FIRST_BYTES, Cells
 from qkms_client.sqlalchemy.customers import CLEARED
-from qkms_client.sqlalchemy.stored import BINARY, Stored, Unconverted, fetch_beside, find_execution, find_schema
+from qkms_client.sqlalchemy.stored import (
+    BINARY,
+    Stored,
+    Unconverted,
+    cut_index,
+    fetch_beside,
+    find_execution,
+    find_schema,
+)
 
 WINDOW_ROWS = 500
 """The sample comes from this many rows at each end of the table, so an empty column costs no full scan."""
@@ -38,19 +47,31 @@ def require_searchable(cells: Cells, searched: Any) -> None:
         table = getattr(column, "table", None)
         # The guard refuses a union with another column.
         if isinstance(table, sa.Table) and getattr(column.type, "name", None) == cells.name:
-            _check_once(execution, table.c[column.key], cells)
+            _check_once(execution, table.c[column.key], cells, cells.require_found)
 
 
-def _check_once(execution: Any, column: Any, cells: Cells) -> None:
-    """Tests a sample of the column, until one is conclusive for this engine and schema."""
+def require_writable(execution: Any, cells: Cells, column: sa.Column[Any]) -> None:
+    """Raises if the sample of a column with a key for each customer belongs to another cluster."""
+    _check_once(execution, column, cells, cells.require_cluster, AGAIN_S)
+
+
+def _check_once(
+    execution: Any, column: Any, cells: Cells, check: Callable[[list[bytes]], bool], again_s: float = 0.0
+) -> None:
+    """Passes a sample to `check`, until that returns True for this engine, schema and cluster."""
     due = _DUE.setdefault(execution.dialect, {})
     table = column.table
-    place = find_schema(execution, table), table.name, column.name, column.type._static_cache_key
+    place: tuple[object, ...] = (
+        find_schema(execution, table),
+        table.name,
+        column.name,
+        column.type._static_cache_key,
+    )
+    place += check.__name__, *cells.identify_cluster()
     if time.monotonic() < due.get(place, -inf):
         return
     try:
-        if cells.require_found(_fetch_sample(execution, column)):
-            due[place] = inf
+        due[place] = inf if check(_fetch_sample(execution, column)) else time.monotonic() + again_s
     except PermissionDenied:  # A search needs only the index key, and each refused call is audited.
         due[place] = time.monotonic() + AGAIN_S
     except DBAPIError as error:
@@ -76,7 +97,11 @@ def _build_sampling(column: Any) -> sa.Select[Any]:
     owners = [each.label("owner") for each in column.table.c if each.name == column.type.customer]
     first = sa.select(sa.type_coerce(column, Unconverted()).label("cell"), *owners).limit(WINDOW_ROWS)
     last = first.order_by(*(key.desc() for key in column.table.primary_key))
-    rows = sa.union_all(*(each.subquery().select() for each in (first, last))).subquery()
+    windows = [first, last]
+    if owners and _has_index(column):  # It finds values even if both ends are NULL or cleared.
+        index = cut_index(column)
+        windows.append(first.where(index >= sa.literal(FIRST_BYTES[0], Stored())).order_by(index))
+    rows = sa.union_all(*(each.subquery().select() for each in windows)).subquery()
     query = sa.select(rows.c.cell).where(rows.c.cell.is_not(None)).limit(_SAMPLE_ROWS)
     if owners:
         place = sa.func.row_number().over(partition_by=rows.c.owner).label("place")
@@ -87,3 +112,10 @@ def _build_sampling(column: Any) -> sa.Select[Any]:
         is_at_end = (rows.c.up <= _SAMPLE_ROWS) | (rows.c.down <= _SAMPLE_ROWS)
         query = sa.select(rows.c.cell).where(is_at_end).order_by(rows.c.up)
     return query
+
+
+def _has_index(column: sa.Column[Any]) -> bool:
+    """Whether the model has an index of all rows that begins with the column's blind index."""
+    whole = (each for each in column.table.indexes if not any("where" in name for name in each.dialect_kwargs))
+    leading: list[Any] = [each.expressions[0] for each in whole]
+    return any(map(cut_index(column).compare, leading))

@@ -315,6 +315,11 @@ def add_customers(db, kms, prefix, ids):
     db.add(*((each, str(each)) for each in ids))
 
 
+def add_stray_note(wrong, customer):
+    [cell] = wrong.User.note.type._get_cells().encrypt_all([(customer, b"stray")])
+    wrong.run("INSERT INTO users (customer_id, note) VALUES (:id, :cell)", {"id": customer, "cell": cell})
+
+
 def damage(db, customer):
     [(cell,)] = db.run("SELECT email FROM users WHERE customer_id = :id", {"id": customer})
     cell = bytearray(cell)
@@ -342,6 +347,37 @@ def test_cleared_rows_do_not_hide_the_wrong_cluster(db, kms, prefix, engine, sta
     assert (4, "4") in db.read()
 
 
+@both
+def test_the_wrong_cluster_writes_no_column_that_has_values(db, prefix, engine, staging):
+    db.run(sa.update(db.User).where(db.User.id == 1).values(note="kept"))
+    wrong = connect(engine, user := define_user(staging, create_keys(staging, (3,), prefix)))
+    with pytest.raises(e.KeyNotFound, match="the right cluster"):
+        wrong.run(sa.insert(user).values(customer_id=3, note="stray"))
+    assert db.run("SELECT count(*) FROM users") == [(2,)]
+
+
+@both
+def test_the_index_finds_a_sample_between_empty_rows(kms, prefix, engine, staging, monkeypatch):
+    monkeypatch.setattr(searches, "WINDOW_ROWS", 2)
+    db = connect(engine, define_user(kms, prefix))
+    db.User.metadata.create_all(engine)
+    for email in (None, None, ADA, None, None):
+        db.add((1, email))
+    with pytest.raises(e.KeyNotFound, match="the right cluster"):
+        connect(engine, define_user(staging, create_keys(staging, (), prefix))).find(ADA)
+
+
+@only_sqlite
+def test_a_process_samples_again_when_it_gets_another_cluster(db, kms, prefix, engine, staging):
+    clients = [kms]
+    running = connect(engine, define_user(lambda: clients[-1], prefix))
+    assert running.find(ADA) == [1]
+    create_keys(staging, (), prefix)
+    clients.append(staging)
+    with pytest.raises(e.KeyNotFound, match="the right cluster"):
+        running.find(ADA)
+
+
 @only_sqlite
 def test_an_inconclusive_sample_is_taken_again(kms, prefix, engine, staging):
     wrong = connect(engine, user := define_user(staging, create_keys(staging, (1,), prefix)))
@@ -361,7 +397,7 @@ def test_a_row_that_the_wrong_cluster_has_written_does_not_prove_it(db, kms, pre
     db.run(sa.update(db.User), [{"id": each, "note": "kept"} for each in (1, 2, 3)])
     erase(staging, create_keys(staging, (1, 5), prefix), 1)
     wrong = connect(engine, user := define_user(staging, prefix))
-    wrong.run(sa.insert(user).values(customer_id=5, note="stray"))
+    add_stray_note(wrong, 5)
     with pytest.raises(e.KeyNotFound):
         wrong.run(sa.select(user.note).where(user.id == 1))
     result = reencrypt(engine, user.note)
@@ -391,8 +427,8 @@ def test_reencrypt_frees_the_addresses_even_if_every_customer_is_erased(db, kms,
 @only_sqlite
 def test_an_erased_value_does_not_vouch_for_one_of_another_cluster(db, kms, prefix, engine, staging):
     wrong = connect(engine, user := define_user(staging, create_keys(staging, (1,), prefix)))
-    wrong.run(sa.insert(user).values(customer_id=1, note="stray"))
     db.run(sa.update(db.User).where(db.User.id == 1).values(note="kept"))
+    add_stray_note(wrong, 1)
     gone = erase(staging, prefix, 1)
     with Client(staging.profile) as restarted:
         wrong = connect(engine, user := define_user(restarted, prefix))

@@ -108,5 +108,5 @@ def test_random_statements_are_refused_or_match_a_plain_table(kms, engine):
         stored = connection.exec_driver_sql("SELECT customer_id, note FROM users WHERE note IS NOT NULL").all()
     assert stored
     for customer, cell in stored:
-        ciphertext = bytes(cell).rpartition(b"@")[0]
+        ciphertext = bytes(cell).rpartition(b"@")[0][:-6]
         assert kms.decrypt(f"{prefix}-{customer}", ciphertext, context={"use": "columns"}, aad=b"\0\x0ausers.note")
