@@ -13,29 +13,33 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import NamedTuple
 
-from msgspec import UNSET
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from qkms_node.keys.secret import RootSecret
-from qkms_node.ledger.commands import RecoverVersions, Request, select_methods
-from qkms_node.ledger.facts import Restore
+from qkms_node.ledger.commands import RecoverVersions, Request
 from qkms_node.ledger.keys.discarding import original_id
 from qkms_node.ledger.keys.internal import INTERNAL
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.kmip.labels import is_object
 from qkms_node.ledger.roots.provenance import provenance_of
 from qkms_node.ledger.state import State
+from qkms_node.service.restore.later import ROTATIONS
 from qkms_node.service.restore.replay.findings import Finding, Findings
-from qkms_node.service.restore.replay.records import Mutation
+from qkms_node.service.restore.replay.records import Mutation, Number
 from qkms_node.service.restore.upload import OpenedLedger
 
 MAX_NAMES = 1_000
 """The number of keys and versions that one `qkms backup recover` takes."""
-_ADD_MATERIAL = select_methods(Restore.ADDS_MATERIAL)
+_ADD_KEY = ("create_key", "import_key", "recover_versions")
 _ENDED = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
 
 type Place = tuple[str, int]
 """A key's id, and a version's number."""
+
+
+class _Rotation(Struct):
+    version: Number = 0
 
 
 class _Found(NamedTuple):
@@ -58,7 +62,11 @@ class LaterVersions:
     _keys: dict[str, KeyRecord] = field(default_factory=dict)
     _compromised: dict[Place, int] = field(default_factory=dict)
     _revoked: set[Place] = field(default_factory=set)
-    _left_out: set[str] = field(default_factory=set)
+    _left_out: set[Place] = field(default_factory=set)
+    """A number of 0 stands for all versions of a key."""
+    _unseen: set[Place] = field(default_factory=set)
+    _erased: set[str] = field(default_factory=set)
+    """The later keys that were erased again."""
 
     def note(self, own: State, other: State, roots: Mapping[int, RootSecret], *, is_verified: bool) -> None:
         """Takes the versions of a later state. Those of a state that nobody has signed are only named."""
@@ -73,7 +81,8 @@ class LaterVersions:
                 continue
             if key is None or key.create_ms != theirs.create_ms:
                 if version.wrapped and holder == key_id and theirs.create_ms > own.time_ms:
-                    self._left_out.add(key_id)
+                    self._left_out.add((key_id, 0))
+                    self._erased.update([key_id] if theirs.purge_ms else ())
             elif place not in own.versions and (self.goes_back or version.state not in _ENDED):
                 if version.compromise_ms:
                     self._compromised[place] = version.compromise_ms
@@ -84,13 +93,24 @@ class LaterVersions:
                     version = replace(version, relayed=seen.relayed, qber=seen.qber)
                     self._found.setdefault(place, _Found(version, other.chains.get((holder, number), ""), source))
                 else:
-                    self._left_out.add(f"{key_id}/versions/{number}")
+                    self._left_out.add(place)
 
-    def note_unseen(self, records: Iterable[Mutation]) -> None:
-        """Names the keys that got versions in records after the last state that could be opened."""
-        for record in (each for each in records if each.method in _ADD_MATERIAL):
-            if record.resource.startswith("keys/") and record.resource_id not in INTERNAL:
-                self._left_out.add(record.resource_id)
+    def note_records(self, own: State, later: Iterable[Mutation], seen_ms: int) -> None:
+        """Names the versions that no opened state has: they are erased there, or are newer than `seen_ms`."""
+        for record in later:
+            key_id = record.resource_id
+            if not record.resource.startswith("keys/") or key_id in INTERNAL:
+                continue
+            if key_id in own.keys and record.method in ROTATIONS:
+                place = key_id, record.version or (record.read_detail(_Rotation) or _Rotation()).version
+                if not (place in own.versions or place in self._found or place in self._left_out):
+                    self._unseen.add(place)
+            elif record.method in _ADD_KEY and record.time_ms > seen_ms:
+                self._left_out.add((key_id, 0))
+            elif record.method in ("erase_key", "delete_key"):
+                self._erased.add(key_id)
+            elif record.method == "restore_key":
+                self._erased.discard(key_id)
 
     def settle(self, own: State, records: Sequence[Mutation], findings: Findings) -> None:
         """Reports the versions that will come back, and tells the operator how to get the others."""
@@ -101,23 +121,35 @@ class LaterVersions:
                 self._revoked.add((record.resource_id, record.version))
         for key_id, number in list(self._found):
             key = own.keys.get(key_id)
-            name = f"{key_id}/versions/{number}"
             if key is None:
                 del self._found[key_id, number]
             elif key.purge_ms or _serves_compromised(key):
                 del self._found[key_id, number]
-                self._left_out.add(name)
+                self._left_out.add((key_id, number))
             else:
                 self._keys[key_id] = key
-                self._left_out.discard(name)
+                self._left_out.discard((key_id, number))
         names = {f"keys/{key_id}/versions/{number}" for key_id, number in self._found}
         findings.lost = [each for each in findings.lost if each.name not in names]
-        if self._left_out:
-            command = shlex.join(["qkms", "backup", "recover", "FOLDER", *sorted(self._left_out)[:MAX_NAMES]])
-            more = f", and {count} more" if (count := len(self._left_out) - MAX_NAMES) > 0 else ""
-            text = f"these later keys and versions stay out; bring back those that are yours: `{command}`{more}"
-            findings.unapplied.append(Finding("keys", text, own.time_ms))
         findings.later_versions = sorted(self._found)
+        findings.unseen_versions = sorted(place for place in self._unseen if place[1])
+        findings.unapplied += (Finding("keys", text, own.time_ms) for text in self._advise_recovery(own))
+
+    def _advise_recovery(self, own: State) -> Iterator[str]:
+        """Keeps erased keys out of the command, because one of them would fail it as a whole."""
+        names: dict[bool, list[str]] = {False: [], True: []}
+        for key_id, number in sorted(self._left_out | self._unseen):
+            is_erased = bool(own.keys[key_id].purge_ms) if key_id in own.keys else key_id in self._erased
+            names[is_erased].append(f"{key_id}/versions/{number}" if number else key_id)
+        if names[False]:
+            command = _quote(["qkms", "backup", "recover", "FOLDER"], names[False])
+            yield f"these later keys and versions stay out; bring back those that are yours: {command}"
+        if names[True]:
+            yield (
+                f"these stay out, and their keys were erased later: {_quote([], names[True])}. If an intruder "
+                "did that, use `qkms backup recover`: for a version after `qkms keys restore KEY`, and for a key "
+                "with --at and a time before its erasure"
+            )
 
     def list_recoveries(self, request: Request) -> Iterator[tuple[OpenedLedger, RecoverVersions]]:
         """Yields the versions of each key, still wrapped under the roots of their source."""
@@ -134,6 +166,11 @@ class LaterVersions:
         if version.compromise_ms or not time_ms:
             return version
         return replace(version, compromise_ms=time_ms, reason="compromised after the backup")
+
+
+def _quote(command: list[str], names: list[str]) -> str:
+    more = f", and {count} more" if (count := len(names) - MAX_NAMES) > 0 else ""
+    return f"`{shlex.join([*command, *names[:MAX_NAMES]])}`{more}"
 
 
 def _serves_compromised(key: KeyRecord) -> bool:

@@ -20,9 +20,8 @@ def keep_tasks(backup: State, restore_id: str, findings: Findings, now_ms: int) 
     """Adds the tasks to the ledger that will be committed, including those that should get done by themselves."""
     checks = [(each.name, each.task) for each in findings.unapplied if each.task]
     checks += ((f"keys/{key_id}", (Task.REPLACE_PRIMARY, key_id, n)) for key_id, n in findings.rotations.items())
-    checks += (
-        (f"keys/{key_id}/versions/{n}", (Task.REVIEW_VERSION, key_id, n)) for key_id, n in findings.later_versions
-    )
+    versions = (*findings.later_versions, *findings.unseen_versions)
+    checks += ((f"keys/{key_id}/versions/{n}", (Task.REVIEW_VERSION, key_id, n)) for key_id, n in versions)
     tasks = [task for task, _ in _list_undone(backup, now_ms)]  # those of an earlier restore
     tasks += (TaskRecord(name, *check, now_ms) for name, check in dict.fromkeys(checks))
     if tasks:
@@ -54,7 +53,7 @@ def _find_step(state: State, task: TaskRecord) -> tuple[str, str] | None:
     match task.kind:
         case Task.REPLACE_PRIMARY if key and key.primary == task.number and not key.disabled:
             return "in need of a new primary version", "import one, or run qkms keys rotate KEY"
-        case Task.REVIEW_VERSION if key and version is None:
+        case Task.REVIEW_VERSION if key and version is None and not key.purge_ms:
             return "in the backup folder", "unless the node is waiting for a new root, run qkms backup recover"
         case Task.REVIEW_VERSION if version and version.state is VersionState.SUSPENDED:
             return "suspended", "mark an intruder's as compromised, and for yours run qkms keys enable KEY VERSION"

@@ -68,7 +68,8 @@ def describe_report(report: RestoreReport) -> Iterator[str]:
     )
     yield from _describe_differences("Other differences from the backup's cluster", others)
     rotations = [
-        RestoreFinding(name, "rotated, because its primary version is lost", None) for name in report.rotations
+        RestoreFinding(name, "rotated, because its primary version was replaced or withdrawn later", None)
+        for name in report.rotations
     ]
     yield from _describe_findings("Applied with the restore", [*report.applied, *sorted(rotations, key=str)])
     yield from _describe_findings("Lost", report.lost)

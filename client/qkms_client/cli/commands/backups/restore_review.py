@@ -9,6 +9,7 @@ from qkms_client.cli.printing.failure import REFUSED
 from qkms_client.cli.printing.output import warn
 from qkms_client.types.restore import RestoreOptions, RestoreReport
 
+_ROTATIONS = ("rotate_key", "activate_version")
 _WAIVERS: dict[str, RestoreOptions] = {
     "--accept-differences": {"accept_differences": True},
     "--ignore-newer-backups": {"ignore_newer_backups": True},
@@ -43,7 +44,7 @@ def review(plan: Callable[[], RestoreReport], given: RestoreOptions) -> RestoreR
 
 def _ask(report: RestoreReport) -> Sequence[str]:
     """Returns the words of a valid answer."""
-    numbers = {str(each.number) for each in report.later if each.kept}
+    numbers = {str(each.number) for each in report.later if each.kept or each.method in _ROTATIONS}
     waivers = [each for each in _WAIVERS if each in report.refusal]
     choices = ", ".join(["y/N", *waivers, *(["the numbers of records to skip"] if numbers else [])])
     question = "Check again, once you have corrected the cause?" if report.refusal else "Restore this state?"
@@ -52,4 +53,4 @@ def _ask(report: RestoreReport) -> Sequence[str]:
         words = typed.lower().replace(",", " ").split()
         if words in (*_YES, *_NO) or numbers.union(waivers).issuperset(words):
             return words
-        warn("type one of the choices; only a record that stays in effect can be skipped")
+        warn("type one of the choices; only a rotation or a record that stays in effect can be skipped")

@@ -31,6 +31,7 @@ class Findings:
         unapplied: The changes that are left to the operator.
         rotations: By key id, the primary version that needs a new successor, because its successor is lost.
         later_versions: The key id and number of each later version that comes back.
+        unseen_versions: The same for those that only the audit log shows, and that stay in the backup folder.
     """
 
     applied: list[Finding] = field(default_factory=list)
@@ -38,3 +39,4 @@ class Findings:
     unapplied: list[Finding] = field(default_factory=list)
     rotations: dict[str, int] = field(default_factory=dict)
     later_versions: list[tuple[str, int]] = field(default_factory=list)
+    unseen_versions: list[tuple[str, int]] = field(default_factory=list)

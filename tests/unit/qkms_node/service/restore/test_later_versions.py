@@ -20,6 +20,7 @@ from qkms_client import AsyncClient, errors
 from qkms_client.cli.commands.backups.backup_choice import choose_backup
 from qkms_client.flows.recovery.restore import Restoring
 from qkms_node.service.backups import continuous, schedule
+from qkms_node.service.restore.commit import Restore
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -174,7 +175,78 @@ async def test_later_versions_in_a_state_that_is_not_opened_are_named(site):
         await site.wait_until_written()
         await kms.rotate_key("payments")
     async with restored(site, moment, folders=[], revoke_lost_cas=True) as (_, report):
-        assert any("backup recover FOLDER later payments`" in each.text for each in report.unapplied)
+        assert any("backup recover FOLDER later payments/versions/2`" in each.text for each in report.unapplied)
+
+
+async def test_the_printed_command_and_the_status_cover_what_other_shares_would_open(site):
+    async with site.run() as kms:
+        for name in ("payments", "gone", "going"):
+            await kms.create_key(name)
+        await site.start()
+        await site.wait_until_written()
+        moment = await pass_time()
+        for name in ("later", "later-gone"):
+            await kms.create_key(name)
+        for name in ("payments", "gone", "going"):
+            await kms.rotate_key(name)
+        encrypted = await kms.encrypt("gone", b"data")
+        await site.wait_until_written()
+        for name, days in (("gone", 0), ("later-gone", 0), ("going", 1)):
+            await kms.erase_key(name, grace=timedelta(days=days))
+        await site.wait_until_written()
+    async with restored(site, moment, folders=[], revoke_lost_cas=True) as (kms, report):
+        live, erased = (each.text for each in report.unapplied if each.name == "keys")
+        assert "`going/versions/2 gone/versions/2 later-gone`" in erased
+        [finding] = await list_unfinished(kms)
+        assert "left keys/payments/versions/2 in the backup folder" in finding
+        recover = partial(site.run_command, site.new, "recover", site.folder, "--ca", site.collect_cas())
+        done = await recover(*re.search("FOLDER (.*)`", live)[1].split())
+        assert done.stdout.count("recovered, SUSPENDED") == 2, done.stderr
+        await kms.enable_version("payments", 2)
+        assert await list_unfinished(kms) == []
+
+        await kms.enable_key(await kms.restore_key("gone"))
+        assert len(await list_unfinished(kms)) == 2, "it needs a rotation, and its later version"
+        assert "recovered, SUSPENDED" in (done := await recover("gone/versions/2")).stdout, done.stderr
+        await kms.enable_version("gone", 2)
+        assert (await kms.decrypt("gone", encrypted)).plaintext == b"data"
+
+
+@pytest.mark.parametrize("copy_audit", [True, False])
+async def test_a_later_rotation_is_repeated_only_where_it_changes_no_results(site, copy_audit):
+    async with site.run(copy_audit=copy_audit) as kms:
+        await kms.create_key("payments")
+        await kms.create_key("pseudonyms", algorithm="HMAC_SHA256")
+        await site.start()
+        mac = await kms.mac("pseudonyms", b"ada")
+        await site.wait_until_written()
+        moment = await pass_time()
+        for name in ("payments", "pseudonyms"):
+            await kms.rotate_key(name)
+        await site.wait_until_written()
+    async with restored(site, moment) as (kms, report):
+        assert (await kms.encrypt("payments", b"new")).version > 2
+        assert await kms.mac("pseudonyms", b"ada") == mac
+        assert [each.name for each in report.unapplied] == ["keys/pseudonyms"]
+
+
+async def test_a_restore_notices_a_new_root_that_comes_before_its_response(site, monkeypatch):
+    finish = Restore._finish
+
+    async def finish_slowly(restore, request, progress):
+        await finish(restore, request, progress)
+        last = max(progress.upload.epochs)
+        await restore._store.wait_for(lambda state: state.active_epoch > last, 30)
+
+    monkeypatch.setattr(Restore, "_finish", finish_slowly)
+    async with site.run() as kms:
+        await kms.create_key("payments")
+        await site.start()
+        moment = await pass_time()
+        await kms.rotate_key("payments")
+        await site.wait_until_written()
+    async with restored(site, moment) as (_, report):
+        assert (report.rotations, report.unapplied) == ({"keys/payments": 1}, ())
 
 
 async def test_a_node_of_0_13_gets_no_frame_from_after_the_time(site, monkeypatch):
