@@ -30,7 +30,8 @@ from qkms_client.sqlalchemy.stored import (
 WINDOW_ROWS = 500
 """The sample comes from this many rows at each end of the table, so an empty column costs no full scan."""
 AGAIN_S = 60.0
-"""Time until a sample is tried again that has met `statement_timeout`, or that the process may not decrypt."""
+"""Time until a sample is tried again that has met `statement_timeout`, that the process may not decrypt, or
+that was inconclusive for a write."""
 
 _SAMPLE_ROWS = 8
 _CANCELLED = "57014"
@@ -52,11 +53,11 @@ def require_searchable(cells: Cells, searched: Any) -> None:
 
 def require_writable(execution: Any, cells: Cells, column: sa.Column[Any]) -> None:
     """Raises if the sample of a column with a key for each customer belongs to another cluster."""
-    _check_once(execution, column, cells, cells.require_cluster, AGAIN_S)
+    _check_once(execution, column, cells, cells.require_cluster, is_write=True)
 
 
 def _check_once(
-    execution: Any, column: Any, cells: Cells, check: Callable[[list[bytes]], bool], again_s: float = 0.0
+    execution: Any, column: Any, cells: Cells, check: Callable[[list[bytes]], bool], *, is_write: bool = False
 ) -> None:
     """Passes a sample to `check`, until that returns True for this engine, schema and cluster."""
     due = _DUE.setdefault(execution.dialect, {})
@@ -71,7 +72,10 @@ def _check_once(
     if time.monotonic() < due.get(place, -inf):
         return
     try:
-        due[place] = inf if check(_fetch_sample(execution, column)) else time.monotonic() + again_s
+        if (is_write and not _may_select(execution, table)) or check(_fetch_sample(execution, column)):
+            due[place] = inf
+        elif is_write:
+            due[place] = time.monotonic() + AGAIN_S
     except PermissionDenied:  # A search needs only the index key, and each refused call is audited.
         due[place] = time.monotonic() + AGAIN_S
     except DBAPIError as error:
@@ -79,6 +83,16 @@ def _check_once(
         if _CANCELLED in str([getattr(cause, "sqlstate", ""), getattr(cause, "pgcode", ""), cause.args]):
             due[place] = time.monotonic() + AGAIN_S
         raise
+
+
+def _may_select(execution: Any, table: sa.Table) -> bool:
+    """A role may only insert. A refused query would end its transaction."""
+    if execution.dialect.name != "postgresql":
+        return True
+    quote = execution.dialect.identifier_preparer.quote
+    name = ".".join(quote(part) for part in (find_schema(execution, table), table.name) if part)
+    [(is_allowed,)] = fetch_beside(execution, sa.select(sa.func.has_table_privilege(name, "SELECT")))
+    return bool(is_allowed)
 
 
 def _fetch_sample(execution: Any, column: Any) -> list[bytes]:

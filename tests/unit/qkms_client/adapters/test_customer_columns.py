@@ -817,6 +817,16 @@ def test_row_level_security_hides_no_duplicate_and_no_erased_row(db, kms, prefix
     assert db.read() == ROWS
 
 
+@only_postgresql
+def test_a_role_that_may_only_insert_takes_no_sample(db, engine):
+    role = engine.url.database
+    db.run(f"CREATE ROLE {role} LOGIN; GRANT INSERT, SELECT (id) ON users TO {role}")
+    db.run(f"GRANT ALL ON users_id_seq TO {role}")
+    limited = sa.create_engine(engine.url.set(username=role), poolclass=sa.NullPool)
+    connect(limited, db.User).run(sa.insert(db.User).values(customer_id=3, note="written"))
+    assert db.run(sa.select(db.User.note).where(db.User.customer_id == 3)) == [("written",)]
+
+
 @both
 def test_a_view_is_refused(db, restart):
     db.run("CREATE VIEW people AS SELECT * FROM users")
