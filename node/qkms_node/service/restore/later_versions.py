@@ -105,6 +105,9 @@ class LaterVersions:
                 place = key_id, record.version or (record.read_detail(_Rotation) or _Rotation()).version
                 if not (place in own.versions or place in self._found or place in self._left_out):
                     self._unseen.add(place)
+            elif record.method == "destroy_version" and (place := (key_id, record.version)) in self._unseen:
+                self._unseen.remove(place)  # The status does not ask for it, as if the state had been opened.
+                self._left_out.add(place)
             elif record.method in _ADD_KEY and record.time_ms > seen_ms:
                 self._left_out.add((key_id, 0))
             elif record.method in ("erase_key", "delete_key"):

@@ -180,15 +180,16 @@ async def test_later_versions_in_a_state_that_is_not_opened_are_named(site):
 
 async def test_the_printed_command_and_the_status_cover_what_other_shares_would_open(site):
     async with site.run() as kms:
-        for name in ("payments", "gone", "going"):
+        for name in ("payments", "gone", "going", "retired"):
             await kms.create_key(name)
         await site.start()
         await site.wait_until_written()
         moment = await pass_time()
         for name in ("later", "later-gone"):
             await kms.create_key(name)
-        for name in ("payments", "gone", "going"):
+        for name in ("payments", "gone", "going", "retired", "retired"):
             await kms.rotate_key(name)
+        await kms.destroy_version("retired", 2, grace=timedelta(days=1))
         encrypted = await kms.encrypt("gone", b"data")
         await site.wait_until_written()
         for name, days in (("gone", 0), ("later-gone", 0), ("going", 1)):
@@ -198,11 +199,12 @@ async def test_the_printed_command_and_the_status_cover_what_other_shares_would_
         live, erased = (each.text for each in report.unapplied if each.name == "keys")
         assert "`going/versions/2 gone/versions/2 later-gone`" in erased
         [finding] = await list_unfinished(kms)
-        assert "left keys/payments/versions/2 in the backup folder" in finding
+        assert "left keys/payments/versions/2, keys/retired/versions/3 in the backup folder" in finding
         recover = partial(site.run_command, site.new, "recover", site.folder, "--ca", site.collect_cas())
         done = await recover(*re.search("FOLDER (.*)`", live)[1].split())
-        assert done.stdout.count("recovered, SUSPENDED") == 2, done.stderr
+        assert done.stdout.count("recovered, SUSPENDED") == 4, done.stderr
         await kms.enable_version("payments", 2)
+        await kms.enable_version("retired", 3)
         assert await list_unfinished(kms) == []
 
         await kms.enable_key(await kms.restore_key("gone"))
@@ -216,18 +218,20 @@ async def test_the_printed_command_and_the_status_cover_what_other_shares_would_
 async def test_a_later_rotation_is_repeated_only_where_it_changes_no_results(site, copy_audit):
     async with site.run(copy_audit=copy_audit) as kms:
         await kms.create_key("payments")
+        await kms.create_key("gone")
         await kms.create_key("pseudonyms", algorithm="HMAC_SHA256")
         await site.start()
         mac = await kms.mac("pseudonyms", b"ada")
         await site.wait_until_written()
         moment = await pass_time()
-        for name in ("payments", "pseudonyms"):
+        for name in ("payments", "pseudonyms", "gone"):
             await kms.rotate_key(name)
+        await kms.erase_key("gone", grace=timedelta())
         await site.wait_until_written()
     async with restored(site, moment) as (kms, report):
         assert (await kms.encrypt("payments", b"new")).version > 2
         assert await kms.mac("pseudonyms", b"ada") == mac
-        assert [each.name for each in report.unapplied] == ["keys/pseudonyms"]
+        assert {each.name for each in report.unapplied} - {"keys"} == {"keys/pseudonyms", "keys/gone"}
 
 
 async def test_a_restore_notices_a_new_root_that_comes_before_its_response(site, monkeypatch):
