@@ -54,6 +54,7 @@ def erase(customer_id: UUID) -> None:
 def clear_erased(engine: Engine) -> int:
     """Run this daily. It frees the addresses of erased customers, and returns how many there are."""
     result = reencrypt(engine, Customer.email)
-    if result.failed:
-        raise RuntimeError(f"these rows need attention: {result.failed}")
+    # A customer's key is disabled for a day before it is erased, so a later run gets to that row.
+    if failed := {row: why for row, why in result.failed.items() if not why.startswith("KEY_DISABLED")}:
+        raise RuntimeError(f"these rows need attention: {failed}")
     return result.erased

@@ -7,12 +7,15 @@ The id chooses the key, so a cell can be read without its row. The column's chec
 the id is that of the row. It also proves the marks, so no cell has another name or index key than the model.
 
 Another cluster may have erased a customer with the same id. So a value counts as erased only if the erased key was
-created at the time that the cell names.
+created at the time that the cell names. Likewise, an index has a check value of its key in place of the CRC-32 of
+the key's name. So a process can tell that its searches would miss a cell, even if it may not decrypt.
 """
 
 import os
 import re
 import time
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
@@ -24,7 +27,7 @@ from qkms.crypto import labels
 from qkms.crypto.ciphertext import FORMAT, OVERHEAD
 from qkms_client import errors as e
 from qkms_client.flows.crypto.lease_book import BARRED_S, MAX_LEASES
-from qkms_client.sqlalchemy.cells import UNREADABLE, Cells
+from qkms_client.sqlalchemy.cells import HEAD_BYTES, UNREADABLE, BuildMac, Cells
 from qkms_client.sync.client import Client
 from qkms_client.types import Encrypted
 
@@ -80,17 +83,18 @@ class OwnCells(Cells):
 
     def _build_tail(self, encrypted: Encrypted) -> bytes:
         if not encrypted.key_create_ms:
-            raise e.UpgradeRequired(
-                f"{self.name} has a key for each customer, which needs nodes of 0.14.0; upgrade them"
-            )
+            raise _refuse_release(self.name)
         return encrypted.key_create_ms.to_bytes(_TIME_BYTES) + self.ending
 
     def _attribute(self, error: e.QkmsError, cell: bytes) -> e.QkmsError:
         is_ended = isinstance(error, e.KeyDeleted | e.KeyDisabled) and not cell.startswith(CLEARED)
-        if is_ended and error.metadata.get("create_ms") != str(self.read_create_ms(cell)):
+        if is_ended and "create_ms" not in error.metadata:
+            return _refuse_release(self.name)
+        if is_ended and error.metadata["create_ms"] != str(self.read_create_ms(cell)):
             return e.KeyNotFound(
                 f"a value of {self.name} was written under another {self.key} than the one that is erased or "
-                "disabled here; check that the profile names the right cluster, or else delete the row"
+                "disabled here; check that the profile names the right cluster. If the key was imported there, or "
+                "its time was corrected, restore it and run reencrypt; if it is erased for good, delete the row"
             )
         return error
 
@@ -149,33 +153,45 @@ class CustomerCells(Cells):
         return unreadable
 
     def require_found(self, sample: list[bytes]) -> bool:
-        """Tests only the cluster and the index's version, because the check proves the name and the index key."""
-        for cell, value in self._read_sample(sample)[:1]:
-            self._require_index(cell, value)
-            return True
-        return False
+        """Tests only the cluster and the index's version, because the check proves the names.
 
-    def require_cluster(self, sample: list[bytes]) -> bool:
-        """Keeps a process with the wrong profile from writing values that the right cluster cannot read."""
-        return bool(self._read_sample(sample))
-
-    def _read_sample(self, cells: list[bytes]) -> list[tuple[bytes, bytes]]:
-        """Takes one cell of each customer. Most decide, because a few may be damaged. Raises PermissionDenied."""
-        results = [self._try_decrypt(cell) for cell in cells]
-        foreign = [each for each in results if isinstance(each, _FOREIGN)]
-        if len(foreign) > sum(isinstance(each, bytes | Unreadable) for each in results):
-            foreign[0].add_note(
-                f"too few values of {self.name} decrypt; does the profile name the right cluster? If so, "
-                "repair or delete the rows that reencrypt names in `failed`"
-            )
-            raise foreign[0]
-        return [(cell, value) for cell, value in zip(cells, results, strict=True) if isinstance(value, bytes)]
+        The sample has one cell of each customer. Most decide, because a few may be damaged or stray. An index
+        proves itself by its head. Without an index, only decrypting tells, which can raise PermissionDenied.
+        """
+        heads = {index[:HEAD_BYTES] for index in self.list_indexes([b""])} if sample and self.index_key else ()
+        results = [self._try_decrypt(cell) for cell in sample if cell[:HEAD_BYTES] not in heads]
+        if self.index_key and any(isinstance(each, bytes) for each in results):
+            raise self._refuse_old_index()
+        errors = [each for each in results if isinstance(each, e.QkmsError)]
+        foreign = [each for each in errors if self.index_key or isinstance(each, _FOREIGN)]
+        if len(foreign) > (own := len(sample) - len(errors)):
+            raise e.CiphertextRejected(
+                f"the stored values of {self.name} were not written with this cluster's keys; check that the "
+                "profile names the right cluster. If it does, run reencrypt, and mend the rows in its `failed`"
+            ) from foreign[0]
+        return own > 0
 
     def _try_decrypt(self, cell: bytes) -> object:
         try:
             return self.decrypt(cell)
         except self._OF_ONE_CUSTOMER as error:
             return error
+        except e.PermissionDenied as error:
+            if not self.index_key:
+                raise
+            return error
+
+    def index_one(self, value: bytes) -> bytes:
+        """Returns the index that a value has now."""
+        return self.index_all([value])[0]
+
+    def _index_messages(self, messages: Sequence[bytes], build: BuildMac) -> list[list[bytes]]:
+        """Each batch fetches the check values too. Stored ones could outlast a restore, or a change of cluster."""
+        while True:
+            probes, *indexes = super()._index_messages([labels.lp(labels.BLIND_INDEX), *messages], build)
+            heads = {each[:HEAD_BYTES]: each[:1] + each[HEAD_BYTES:][:4] + each[5:HEAD_BYTES] for each in probes}
+            with suppress(KeyError):  # The key was rotated in the middle of the batch.
+                return [[heads[index[:HEAD_BYTES]] + index[HEAD_BYTES:] for index in each] for each in indexes]
 
     def fetch_heads(self) -> dict[int, bytes]:
         """The keys of different customers have different versions."""
@@ -193,6 +209,10 @@ def build_cells(source: Any, key: str, index_key: str | None, name: str) -> Cell
     if index_key and "{" in index_key:
         raise ValueError("index_key must be one key for all customers, or else a search could miss rows")
     return (CustomerCells if "{" in key else Cells)(source, key, index_key, name)
+
+
+def _refuse_release(name: str) -> e.QkmsError:
+    return e.UpgradeRequired(f"{name} has a key for each customer, which needs nodes of 0.14.0; upgrade them")
 
 
 def _refuse_ending(name: str) -> e.QkmsError:

@@ -5,7 +5,6 @@ rows show that. They are a sample: only `reencrypt` reads every row.
 """
 
 import time
-from collections.abc import Callable
 from functools import lru_cache
 from math import inf
 from typing import Any
@@ -25,6 +24,7 @@ from qkms_client.sqlalchemy.stored import (
     fetch_beside,
     find_execution,
     find_schema,
+    quote_table,
 )
 
 WINDOW_ROWS = 500
@@ -48,18 +48,16 @@ def require_searchable(cells: Cells, searched: Any) -> None:
         table = getattr(column, "table", None)
         # The guard refuses a union with another column.
         if isinstance(table, sa.Table) and getattr(column.type, "name", None) == cells.name:
-            _check_once(execution, table.c[column.key], cells, cells.require_found)
+            _check_once(execution, table.c[column.key], cells)
 
 
 def require_writable(execution: Any, cells: Cells, column: sa.Column[Any]) -> None:
-    """Raises if the sample of a column with a key for each customer belongs to another cluster."""
-    _check_once(execution, column, cells, cells.require_cluster, is_write=True)
+    """Keeps a process with the wrong profile from writing values of customers that the right one cannot read."""
+    _check_once(execution, column, cells, is_write=True)
 
 
-def _check_once(
-    execution: Any, column: Any, cells: Cells, check: Callable[[list[bytes]], bool], *, is_write: bool = False
-) -> None:
-    """Passes a sample to `check`, until that returns True for this engine, schema and cluster."""
+def _check_once(execution: Any, column: Any, cells: Cells, *, is_write: bool = False) -> None:
+    """Takes samples until one settles the question for this engine, schema and cluster."""
     due = _DUE.setdefault(execution.dialect, {})
     table = column.table
     place: tuple[object, ...] = (
@@ -68,15 +66,17 @@ def _check_once(
         column.name,
         column.type._static_cache_key,
     )
-    place += check.__name__, *cells.identify_cluster()
+    place += is_write, *cells.identify_cluster()
     if time.monotonic() < due.get(place, -inf):
         return
     try:
-        if (is_write and not _may_select(execution, table)) or check(_fetch_sample(execution, column)):
+        if (is_write and not _may_select(execution, table)) or cells.require_found(
+            _fetch_sample(execution, column)
+        ):
             due[place] = inf
         elif is_write:
             due[place] = time.monotonic() + AGAIN_S
-    except PermissionDenied:  # A search needs only the index key, and each refused call is audited.
+    except PermissionDenied:  # A writer need not decrypt, and each refused call is audited.
         due[place] = time.monotonic() + AGAIN_S
     except DBAPIError as error:
         cause: Any = error.orig  # Each driver keeps the code elsewhere.
@@ -89,8 +89,7 @@ def _may_select(execution: Any, table: sa.Table) -> bool:
     """A role may only insert. A refused query would end its transaction."""
     if execution.dialect.name != "postgresql":
         return True
-    quote = execution.dialect.identifier_preparer.quote
-    name = ".".join(quote(part) for part in (find_schema(execution, table), table.name) if part)
+    name = quote_table(execution.dialect, find_schema(execution, table), table.name)
     [(is_allowed,)] = fetch_beside(execution, sa.select(sa.func.has_table_privilege(name, "SELECT")))
     return bool(is_allowed)
 

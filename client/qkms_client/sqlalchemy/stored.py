@@ -63,6 +63,11 @@ def find_schema(execution: Any, table: Any) -> Any:
     return (execution.execution_options.get("schema_translate_map") or {}).get(table.schema, table.schema)
 
 
+def quote_table(dialect: sa.Dialect, schema: str | None, table: str) -> str:
+    """Returns a table's name as SQL."""
+    return ".".join(dialect.identifier_preparer.quote(part) for part in (schema, table) if part)
+
+
 def fetch_beside(execution: Any, query: sa.Executable) -> Sequence[Any]:
     """Runs a statement in the transaction and the schema of another one that is not sent yet."""
     schemas = execution.execution_options.get("schema_translate_map")

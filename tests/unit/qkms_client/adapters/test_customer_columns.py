@@ -86,6 +86,10 @@ def erase(kms, prefix, customer):
     return Unreadable(kms.erase_key(f"{prefix}-{customer}", grace=timedelta()).name, is_erased=True)
 
 
+def refused_as_foreign():
+    return pytest.raises(e.CiphertextRejected, match="check that the profile names the right cluster")
+
+
 def build_insert(engine, model):
     return (sqlite if engine.name == "sqlite" else postgresql).insert(model)
 
@@ -291,12 +295,10 @@ def test_another_cluster_that_has_erased_the_same_id_is_no_erasure(db, prefix, e
         for customer in erased:
             other.erase_key(f"{prefix}-{customer}", grace=grace)
         wrong = connect(engine, user := define_user(other, prefix))
-        for use in (
-            lambda: wrong.run(sa.select(user.email).where(user.id == 1)),
-            lambda: wrong.find(ADA),
-        ):
-            with pytest.raises(e.KeyNotFound, match="the right cluster"):
-                use()
+        with pytest.raises(e.KeyNotFound, match="the right cluster"):
+            wrong.run(sa.select(user.email).where(user.id == 1))
+        with refused_as_foreign():
+            wrong.find(ADA)
         result = reencrypt(engine, user.email, customer=1)
         assert (result.rewritten, result.remaining, result.erased) == (0, 1, 0)
         assert "the right cluster" in result.failed[1,]
@@ -336,12 +338,10 @@ def test_cleared_rows_do_not_hide_the_wrong_cluster(db, kms, prefix, engine, sta
     assert reencrypt(engine, db.User.email).erased == 2
     erase(staging, create_keys(staging, (3, 4), prefix), 4)
     wrong = connect(engine, user := define_user(staging, prefix))
-    for use in (
-        lambda: wrong.run(sa.select(user.email).where(user.customer_id == 4)),
-        lambda: wrong.find(BOB),
-        lambda: wrong.add((3, BOB)),
-    ):
-        with pytest.raises(e.KeyNotFound, match="the right cluster"):
+    with pytest.raises(e.KeyNotFound, match="the right cluster"):
+        wrong.run(sa.select(user.email).where(user.customer_id == 4))
+    for use in (lambda: wrong.find(BOB), lambda: wrong.add((3, BOB))):
+        with refused_as_foreign():
             use()
     assert reencrypt(engine, user.email).rewritten == 0
     assert (4, "4") in db.read()
@@ -351,7 +351,7 @@ def test_cleared_rows_do_not_hide_the_wrong_cluster(db, kms, prefix, engine, sta
 def test_the_wrong_cluster_writes_no_column_that_has_values(db, prefix, engine, staging):
     db.run(sa.update(db.User).where(db.User.id == 1).values(note="kept"))
     wrong = connect(engine, user := define_user(staging, create_keys(staging, (3,), prefix)))
-    with pytest.raises(e.KeyNotFound, match="the right cluster"):
+    with refused_as_foreign():
         wrong.run(sa.insert(user).values(customer_id=3, note="stray"))
     assert db.run("SELECT count(*) FROM users") == [(2,)]
 
@@ -363,7 +363,7 @@ def test_the_index_finds_a_sample_between_empty_rows(kms, prefix, engine, stagin
     db.User.metadata.create_all(engine)
     for email in (None, None, ADA, None, None):
         db.add((1, email))
-    with pytest.raises(e.KeyNotFound, match="the right cluster"):
+    with refused_as_foreign():
         connect(engine, define_user(staging, create_keys(staging, (), prefix))).find(ADA)
 
 
@@ -374,7 +374,7 @@ def test_a_process_samples_again_when_it_gets_another_cluster(db, kms, prefix, e
     assert running.find(ADA) == [1]
     create_keys(staging, (), prefix)
     clients.append(staging)
-    with pytest.raises(e.KeyNotFound, match="the right cluster"):
+    with refused_as_foreign():
         running.find(ADA)
 
 
@@ -383,12 +383,10 @@ def test_an_inconclusive_sample_is_taken_again(kms, prefix, engine, staging):
     wrong = connect(engine, user := define_user(staging, create_keys(staging, (1,), prefix)))
     erase(staging, prefix, 1)
     user.metadata.create_all(engine)
-    uses = (lambda: wrong.run(sa.select(user.email).where(user.id == 1)), lambda: wrong.find(BOB))
-    assert [use() for use in uses] == [[], []]
+    assert wrong.find(BOB) == []
     fill(engine, define_user(kms, prefix))
-    for use in uses:
-        with pytest.raises(e.KeyNotFound):
-            use()
+    with refused_as_foreign():
+        wrong.find(BOB)
 
 
 @only_sqlite
@@ -475,7 +473,7 @@ def test_a_first_row_that_the_wrong_cluster_has_written_clears_no_other(db, kms,
     [stray] = user.email.type._get_cells().encrypt_all([(1, b"stray")])
     db.run("UPDATE users SET email = :cell WHERE customer_id = 1", {"cell": stray})
     assert reencrypt(engine, user.email).rewritten == 0
-    with pytest.raises(e.KeyNotFound, match="the right cluster"):
+    with refused_as_foreign():
         connect(engine, user).find(BOB)
     assert db.run(sa.select(db.User.email).where(db.User.id == 2)) == [(BOB,)]
 
@@ -502,7 +500,7 @@ def test_reencrypt_runs_on_psycopg_under_any_isolation_level(db, kms, prefix, en
 def test_the_only_customer_is_not_missed_under_the_wrong_cluster(db, prefix, engine, staging):
     db.run("DELETE FROM users WHERE id = 2")
     wrong = connect(engine, define_user(staging, create_keys(staging, (1,), prefix)))
-    with pytest.raises(e.CiphertextRejected, match="the right cluster"):
+    with refused_as_foreign():
         wrong.find(ADA)
 
 
@@ -518,6 +516,63 @@ def test_a_process_that_may_only_search_is_not_refused_at_each_search(engine):
             sa.event.listen(engine, "before_cursor_execute", lambda *each: statements.append(each[2]))
             assert db.find(BOB) == [2]
             assert len(statements) == 1
+
+
+@both
+def test_a_process_that_may_not_decrypt_notices_the_wrong_cluster(db, prefix, engine):
+    rules = [Rule(("crypto.mac", "crypto.encrypt"), ("*",))]
+    with MemoryServer(rules, timeout_s=patient(15)) as server, server.admin() as admin:
+        create_keys(admin, prefix=prefix)
+        with server.client("finder") as kms:
+            wrong = connect(engine, define_user(kms, prefix))
+            for use in (lambda: wrong.find(ADA), lambda: wrong.add((3, ADA))):
+                with refused_as_foreign():
+                    use()
+    assert db.read() == ROWS
+
+
+@only_sqlite
+def test_the_damaged_value_of_the_only_customer_stops_no_search_or_write(db, restart):
+    db.run("DELETE FROM users WHERE id = 2")
+    damage(db, 1)
+    db = restart()
+    db.add((3, EVE))
+    assert db.find(EVE) == [2]
+
+
+@only_sqlite
+def test_an_ended_index_version_stops_searches_only_while_a_live_value_has_it(db, kms, prefix, engine, restart):
+    add_customers(db, kms, prefix, (4,))
+    for customer in (1, 2):
+        kms.erase_key(f"{prefix}-{customer}")
+    kms.update_key(kms.rotate_key(f"{prefix}-index").key, min_encrypt_version=2)
+    db = restart()
+    with pytest.raises(e.CiphertextRejected, match="run reencrypt"):
+        db.find("4")
+    assert reencrypt(engine, db.User.email).rewritten == 1
+    assert db.find("4") == [3]
+
+
+@only_sqlite
+def test_a_rotation_in_the_middle_of_a_batch_gives_no_index_the_wrong_check_value(db, kms, prefix, monkeypatch):
+    send = kms.batch
+
+    def rotate_between(items):
+        monkeypatch.undo()
+        first = send(items[:1])
+        kms.rotate_key(f"{prefix}-index")
+        return first + send(items[1:])
+
+    monkeypatch.setattr(kms, "batch", rotate_between)
+    cells = db.User.email.type._get_cells()
+    assert cells.index_all([b"a"]) == cells.list_indexes([b"a"])[:1]
+
+
+def test_a_node_that_names_no_time_of_creation_is_to_be_upgraded():
+    own = customers.build_cells(None, "keys/c-{id}", None, "users.note").of(1)
+    assert isinstance(own._attribute(e.KeyDeleted("erased"), b"cell"), e.UpgradeRequired)
+    with pytest.raises(e.UpgradeRequired):
+        own._build_tail(SimpleNamespace(key_create_ms=0))
 
 
 @only_sqlite
@@ -770,6 +825,8 @@ def test_the_example_goes_from_sign_up_to_erasure_with_its_setup_file(engine, mo
         with pytest.raises(e.PermissionDenied):
             service.erase(ada)
         job.erase(ada)
+        with server.admin() as admin:
+            admin.rotate_key("accounts.index")
         assert job.clear_erased(engine) == 0
         server.advance(timedelta(days=2))
         assert job.clear_erased(engine) == 1
@@ -870,9 +927,9 @@ def test_partitions_have_the_check_behind_pgbouncer(kms, prefix, engine):
 RECORDED = {
     1: (
         (
-            "b113435c1000000001b93c819f96d32201fc00eb09466839bacacf49a950e7890100000001dc8adefdd9a278062cae271f87"
-            "d690004cabad403570a0333b5677152ad9cd4619bc49452ada52370e6dcc82dc7b1540273af12c4726ed957902ec43a77a68"
-            "616bf9dc01b358647d77eaa7fb7746dd3658f705dab0eca2019e0c5a7b40403165643537633332356432612f37"
+            "b197246cfc00000001b93c819f96d32201fc00eb09466839bacacf49a950e7890100000001817617f1f2b70f36bc90d89b55"
+            "cd11f3018ffda071d5d5e46f36a02142f6bf33e79ea702f802311f38d40f6d5ac2c04194a31807c6f057b6ff287990f07a4a"
+            "891bfc756c212d1cfa8f7b98999ad43964d62e4fcfc843bb019e0c5a7b40403165643537633332356432612f37"
         ),
         (
             "01000000015b20fc4a777e85fc7dc55e8c10b50d3d25a53f481be2bda9e749223447675b06d9901db9b1c460eb5c6cdd1039"
@@ -906,6 +963,7 @@ def test_recorded_cells_have_the_documented_format_and_stay_readable(engine):
     with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as kms:
         import_keys(kms)
         options = {"context": {"use": "columns"}, "aad": b"\0\x0busers.email" + cell[:32]}
+        assert cell[1:5] == kms.mac("fixed-index", b"\0\x13qkms/blind-index/v1").mac[:4]
         assert kms.decrypt("fixed-7", cell[32:].removesuffix(ending)[:-6], **options).plaintext == ADA.encode()
         db = connect(engine, define_user(kms, "fixed"))
         db.User.metadata.create_all(engine)
