@@ -47,6 +47,12 @@ class Delivery:
             self._loop.call_soon(self._audit_ended, context=self._context_without_call)
         self._ended.append(call)
 
+    def deliver_served(self, outer: AnyCall) -> None:
+        """Delivers the served items of a batch now. They need no write of their own, so they need not wait."""
+        served = [call for call in self._ended if call.outer is outer and call.error is None]
+        self._ended = [call for call in self._ended if call.outer is not outer or call.error is not None]
+        self._audit_calls(served)
+
     async def audit_start(self, stream: AnyCall) -> None:
         """Writes the first record of a stream. Raises QkmsError AUDIT_UNAVAILABLE."""
         if (written := self._audit.write([stream.build_record(_now_ms(), "STREAMING")])) is not None:
@@ -70,9 +76,13 @@ class Delivery:
             call.held_bytes = 0
 
     def _audit_ended(self) -> None:
-        """Writes the records of the queued calls, and delivers each call as soon as its operation allows."""
         ended = self._ended
         self._ended = []
+        if ended:
+            self._audit_calls(ended)
+
+    def _audit_calls(self, ended: list[AnyCall]) -> None:
+        """Writes the records of calls, and delivers each as soon as its operation allows."""
         now_ms = _now_ms()
         revision = self._get_revision()
         ready = []
@@ -92,7 +102,7 @@ class Delivery:
                 if audited is Audited.IF_POSSIBLE or call.error is not None:
                     self._audit.write(call.take_records(now_ms, code, revision), wait=False)
                 ready.append(call)
-        if (written := self._audit.write(records)) is None:
+        if not records or (written := self._audit.write(records)) is None:
             ready += waiting
         else:
             written.add_done_callback(lambda _: self._deliver(waiting, written.exception()))

@@ -45,6 +45,8 @@ class Operation[Request, Response]:
     """Estimates the bytes of a response that can be much larger than its request."""
     kind: Callable[[Any], Hashable] | None = None
     """For a handler that takes a list, returns all of a request that its admission depends on (`read_each`)."""
+    rarely_waits: bool = False
+    """Whether an asynchronous handler mostly ends in its first step. The pipeline then takes that step at once."""
     urgent: bool = False
     """Whether the operation withdraws access or reports status, so that a busy node must serve it."""
     is_watch: bool = False
@@ -66,6 +68,7 @@ class _Options(TypedDict, total=False):
     name: str
     cost: Callable[[Any], int]
     kind: Callable[[Any], Hashable]
+    rarely_waits: bool
     urgent: bool
     is_watch: bool
     audited: Audited

@@ -85,7 +85,8 @@ class Turns:
         seconds = time.perf_counter() - begun_s
         self._used_s[account] = self._used_s.get(account, 0.0) + seconds
         self._unsettled_s += seconds
-        if self._unsettled_s >= TURN_S:  # not sooner: a callback for every small call would slow it
+        # A callback for every small call would slow it, but their time must not cut a batch's turn short.
+        if self._unsettled_s >= TURN_S / 4:
             self._schedule()
 
     async def wait(self, account: Account, place: int | None = None) -> None:

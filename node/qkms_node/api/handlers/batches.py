@@ -66,7 +66,7 @@ class BatchHandlers(Handlers):
         for reader in self._readers:
             reader.cancel()
 
-    @read()
+    @read(rarely_waits=True)
     async def Batch(self, caller: Caller, request: pb.BatchRequest) -> pb.BatchResponse:
         count = len(request.calls)
         if not 1 <= count <= MAX_BATCH_CALLS:

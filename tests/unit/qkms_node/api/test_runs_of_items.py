@@ -27,6 +27,7 @@ from qkms_client import RateLimit, Rule, batch
 from qkms_node.access.guard import Guard
 from qkms_node.api import turns
 from qkms_node.api.batch import Batch
+from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.reporting import Reporter
 from qkms_node.audit import refusals
@@ -351,6 +352,16 @@ async def test_like_items_ask_the_guard_once_and_share_a_record(node, monkeypatc
     [record] = [record for record in node.records() if record["method"] == "CryptoService/Encrypt"]
     assert (record["count"], record["context_keys"]) == (20, ["tenant"])
     assert record["decisions"][0][:3] == ["crypto.encrypt", "bound", True]
+
+
+async def test_a_batch_that_need_not_wait_has_its_response_at_once(node):
+    listed = {"call": {"encrypt": {"name": "keys/open"}}, "count": 3}
+    call = Call(CALLER, node.api.batches.Batch, pb.BatchRequest(calls=[{"listed": listed}]))
+    delivered = asyncio.Event()
+    node.api.pipeline.submit(call, lambda _: delivered.set())
+    assert call.task is None
+    await delivered.wait()
+    assert len(call.take_response().answers[0].listed.parts[0].lists.ciphertext) == 3
 
 
 async def test_a_list_that_takes_many_turns_has_one_record(node, monkeypatch):

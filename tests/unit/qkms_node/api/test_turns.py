@@ -59,6 +59,15 @@ async def test_accounts_get_equal_time(loop):
     await asyncio.gather(*flood)
 
 
+async def test_earlier_work_at_an_idle_node_cuts_no_turn_short(loop):
+    async def work():
+        loop.now += 0.6
+        return loop.turns.is_over()
+
+    for _ in range(5):
+        assert not await loop.start(OTHER, work())
+
+
 async def test_waiting_work_runs_in_order_of_arrival(loop):
     tasks = [loop.start(FLOODER, loop.work(number, 3)) for number in range(20)]
     await asyncio.gather(*tasks, loop.start(FLOODER, loop.work("continued", 3, 3), first=True))
