@@ -26,6 +26,7 @@ from weakref import WeakKeyDictionary
 from qkms.crypto import labels
 from qkms.crypto.ciphertext import FORMAT, OVERHEAD
 from qkms_client import errors as e
+from qkms_client.consistency import linearizable
 from qkms_client.flows.crypto.lease_book import BARRED_S, MAX_LEASES
 from qkms_client.sqlalchemy.cells import HEAD_BYTES, UNREADABLE, BuildMac, Cells
 from qkms_client.sync.client import Client
@@ -152,22 +153,27 @@ class CustomerCells(Cells):
             refused[own.key, own.read_create_ms(cell)] = until, unreadable
         return unreadable
 
-    def require_found(self, sample: list[bytes]) -> bool:
+    def require_found(self, sample: list[bytes], *, is_write: bool) -> bool:
         """Tests only the cluster and the index's version, because the check proves the names.
 
         The sample has one cell of each customer. Most decide, because a few may be damaged or stray. An index
         proves itself by its head. Without an index, only decrypting tells, which can raise PermissionDenied.
+        A write that searches nothing needs no quorum, and does not mind an index under an ended version.
         """
-        heads = {index[:HEAD_BYTES] for index in self.list_indexes([b""])} if sample and self.index_key else ()
+        heads = set[bytes]()
+        if sample and self.index_key:
+            [indexes] = self.index_every_version([b""], None if is_write else linearizable())
+            heads = {index[:HEAD_BYTES] for index in indexes}
         results = [self._try_decrypt(cell) for cell in sample if cell[:HEAD_BYTES] not in heads]
-        if self.index_key and any(isinstance(each, bytes) for each in results):
+        if not is_write and any(isinstance(each, bytes) for each in results):
             raise self._refuse_old_index()
         errors = [each for each in results if isinstance(each, e.QkmsError)]
         foreign = [each for each in errors if self.index_key or isinstance(each, _FOREIGN)]
         if len(foreign) > (own := len(sample) - len(errors)):
             raise e.CiphertextRejected(
-                f"the stored values of {self.name} were not written with this cluster's keys; check that the "
-                "profile names the right cluster. If it does, run reencrypt, and mend the rows in its `failed`"
+                f"the stored values of {self.name} belong to another cluster, or to an ended version of the index "
+                "key; check that the profile names the right cluster. If it does, run reencrypt, and mend the "
+                "rows in its `failed`"
             ) from foreign[0]
         return own > 0
 

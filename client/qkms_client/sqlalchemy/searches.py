@@ -11,7 +11,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import DBAPIError, InvalidRequestError
 
 from qkms_client.errors import PermissionDenied
 from qkms_client.sqlalchemy.cells import FIRST_BYTES, Cells
@@ -70,9 +70,8 @@ def _check_once(execution: Any, column: Any, cells: Cells, *, is_write: bool = F
     if time.monotonic() < due.get(place, -inf):
         return
     try:
-        if (is_write and not _may_select(execution, table)) or cells.require_found(
-            _fetch_sample(execution, column)
-        ):
+        is_blind = is_write and not _may_select(execution, column)
+        if is_blind or cells.require_found(_fetch_sample(execution, column), is_write=is_write):
             due[place] = inf
         elif is_write:
             due[place] = time.monotonic() + AGAIN_S
@@ -85,13 +84,15 @@ def _check_once(execution: Any, column: Any, cells: Cells, *, is_write: bool = F
         raise
 
 
-def _may_select(execution: Any, table: sa.Table) -> bool:
-    """A role may only insert. A refused query would end its transaction."""
+def _may_select(execution: Any, column: Any) -> bool:
+    """Whether the role may read a sample. It may only insert, and a refused query would end its transaction."""
     if execution.dialect.name != "postgresql":
         return True
+    table = column.table
     name = quote_table(execution.dialect, find_schema(execution, table), table.name)
-    [(is_allowed,)] = fetch_beside(execution, sa.select(sa.func.has_table_privilege(name, "SELECT")))
-    return bool(is_allowed)
+    read = column.name, column.type.customer, *(each.name for each in table.primary_key)
+    query = sa.select(*(sa.func.has_column_privilege(name, each, "SELECT") for each in read))
+    return all(fetch_beside(execution, query)[0])
 
 
 def _fetch_sample(execution: Any, column: Any) -> list[bytes]:
@@ -111,7 +112,12 @@ def _build_sampling(column: Any) -> sa.Select[Any]:
     first = sa.select(sa.type_coerce(column, Unconverted()).label("cell"), *owners).limit(WINDOW_ROWS)
     last = first.order_by(*(key.desc() for key in column.table.primary_key))
     windows = [first, last]
-    if owners and _has_index(column):  # It finds values even if both ends are NULL or cleared.
+    if owners and column.type.index_key:  # Its index finds values even if both ends are NULL or cleared.
+        if not _has_index(column):
+            raise InvalidRequestError(
+                f"{column.type.name} has a key for each customer and an index_key, so it needs a database index "
+                "of its own; give the column index=True or unique=True, and create that index"
+            )
         index = cut_index(column)
         windows.append(first.where(index >= sa.literal(FIRST_BYTES[0], Stored())).order_by(index))
     rows = sa.union_all(*(each.subquery().select() for each in windows)).subquery()

@@ -368,6 +368,47 @@ def test_the_index_finds_a_sample_between_empty_rows(kms, prefix, engine, stagin
 
 
 @only_sqlite
+def test_a_blind_index_needs_a_database_index_that_begins_with_it(kms, prefix, engine):
+    def define(**options):
+        kind = EncryptedString(kms, prefix + "-{customer_id}", index_key=f"{prefix}-index")
+        columns = sa.Column("customer_id", sa.Integer), sa.Column("email", kind, **options)
+        table = sa.Table("users", sa.MetaData(), *columns)
+        sa.Index("ix_own", table.c.customer_id, blind_index(table.c.email), unique=True)
+        return table
+
+    lacking, sound = define(), define(index=True)
+    sound.create(engine)
+    with engine.begin() as connection:
+        connection.execute(sound.insert().values(customer_id=1, email=ADA))
+    with sa.create_engine(engine.url, poolclass=sa.NullPool).connect() as connection:
+        for statement in (
+            lacking.insert().values(customer_id=1, email=BOB),
+            lacking.select().where(lacking.c.email == ADA),
+        ):
+            with pytest.raises((InvalidRequestError, StatementError), match="index=True"):
+                connection.execute(statement)
+
+
+@only_sqlite
+def test_a_plain_write_needs_neither_a_quorum_nor_the_version_of_other_indexes(engine):
+    def define(kms):
+        kind = EncryptedString(kms, prefix + "-{customer_id}", index_key=f"{prefix}-index")
+        columns = sa.Column("customer_id", sa.Integer), sa.Column("email", kind, index=True)
+        return sa.Table("users", sa.MetaData(), *columns)
+
+    with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as kms:
+        prefix = create_keys(kms)
+        define(kms).create(engine)
+        with engine.begin() as connection:
+            connection.execute(define(kms).insert().values(customer_id=1, email=ADA))
+        kms.update_key(kms.rotate_key(f"{prefix}-index").key, min_encrypt_version=2)
+        server.cut()
+        with Client(kms.profile) as restarted, engine.begin() as connection:
+            connection.execute((table := define(restarted)).insert().values(customer_id=2, email=BOB))
+            assert connection.execute(table.select()).all() == ROWS
+
+
+@only_sqlite
 def test_a_process_samples_again_when_it_gets_another_cluster(db, kms, prefix, engine, staging):
     clients = [kms]
     running = connect(engine, define_user(lambda: clients[-1], prefix))
@@ -872,6 +913,17 @@ def test_row_level_security_hides_no_duplicate_and_no_erased_row(db, kms, prefix
     with pytest.raises(DBAPIError, match="BYPASSRLS"):
         reencrypt(limited, db.User.email)
     assert db.read() == ROWS
+
+
+@only_postgresql
+def test_a_role_with_grants_on_columns_notices_the_wrong_cluster(db, prefix, engine, staging):
+    db.run(sa.update(db.User).where(db.User.id == 1).values(note="kept"))
+    role = engine.url.database
+    db.run(f"CREATE ROLE {role} LOGIN; GRANT INSERT, SELECT (id, customer_id, note) ON users TO {role}")
+    limited = sa.create_engine(engine.url.set(username=role), poolclass=sa.NullPool)
+    wrong = connect(limited, define_user(staging, create_keys(staging, prefix=prefix)))
+    with refused_as_foreign():
+        wrong.run(sa.insert(wrong.User).values(customer_id=3, note="stray"))
 
 
 @only_postgresql
