@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from itertools import permutations
 from pathlib import Path
 from typing import Any
@@ -23,7 +24,7 @@ from qkms_dev.cluster.logins import SUBJECT, write_login_variables
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
-from qkms_dev.cluster.waits import OnProgress
+from qkms_dev.cluster.waits import NotYet, OnProgress
 from qkms_dev.cluster.world import World, world_of
 from qkms_node.config.listeners import list_listeners
 from qkms_node.config.node import load
@@ -88,6 +89,8 @@ def deploy(folder: Path, on_progress: OnProgress) -> Iterator[Deployment]:
         for agent in agents:
             stack.callback(agent.kill)
             agent.start()
+        for agent in agents:  # so that its first sample has its threads and connections
+            agent.wait_ready(partial(_require_key, agent))
         processes = [*cluster.nodes.values(), *cluster.kmes.values(), *agents]
         yield Deployment(world, processes, listeners, tomllib.loads(path.read_text()))
 
@@ -118,6 +121,11 @@ def _build_agent(layout: Layout, own: str, peer: str) -> Process:
     command = [sys.executable, "-m", "qkms_client.agent", "file", str(layout.folder / f"{name}.key"), "--json"]
     command += ["--tunnel", KEY, "--peer-agent", Identity("service", peer).uri, "--period", "10s"]
     return Process(name, [*command, "--profile", str(layout.service_profile(own))], layout.log(name))
+
+
+def _require_key(agent: Process) -> None:
+    if '"event": "installed"' not in agent.log.read_text():
+        raise NotYet("it has installed no key")
 
 
 def _choose_address() -> str:

@@ -26,10 +26,14 @@ class Refused(Exception):
 
 @dataclass(frozen=True)
 class Activity:
-    """Something that a client does again and again, after pauses of `pause_s` on average."""
+    """Something that a client does again and again, after pauses of `pause_s` on average.
+
+    `adds_state`: whether a node rightly keeps something of each time, in its ledger or in a large cache.
+    """
 
     act: Callable[[], Awaitable[None]]
     pause_s: float
+    adds_state: bool = False
 
     @property
     def name(self) -> str:

@@ -40,8 +40,8 @@ class ProtocolClients:
             Activity(self._use_vault, 0.3),
             Activity(self._use_xks, 0.3),
             Activity(self._use_kmip, 0.3),
-            Activity(self._use_etsi014, 1.0),
-            Activity(self._use_skip, 1.0),
+            Activity(self._use_etsi014, 1.0, adds_state=True),
+            Activity(self._use_skip, 1.0, adds_state=True),
             Activity(self._scrape, 1.0),
         ]
 

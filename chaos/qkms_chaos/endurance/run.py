@@ -1,11 +1,14 @@
 """Runs the clients and the mishaps against a deployment, and gives the verdict.
 
 The run fails if a process ends, a log or a response shows an internal error, or a kind of client is not served at
-the end. It also fails if descriptors or tasks remain after the clients have left, or if `growth.py` finds a leak.
+the end. It also fails if descriptors, tasks or threads remain after the clients have left, or if `growth.py` finds
+a leak.
 
-Threads need not be released at rest. grpcio adds one whenever all are busy, as in a burst of handshakes, and ends
-one only after 20 idle seconds, so a node that never rests keeps them. On an overloaded machine, a long run can
-therefore report the threads of the first node, which gets the bursts. They are named `event_engine`.
+In the second half, the activities that add records or fill caches rest. Memory must then level off, so a small
+leak cannot hide behind the ledger's growth.
+
+Threads count only at rest. grpcio adds one whenever all are busy, as in a burst of handshakes, and ends one only
+after 20 idle seconds.
 """
 
 import asyncio
@@ -30,9 +33,10 @@ from qkms_client import AsyncClient, Client, load_profile
 from qkms_dev.cluster.process import ProcessDied
 from qkms_dev.cluster.waits import NotYet, OnProgress, WaitExpired, patient, wait_for
 
-SAMPLE_S = 5.0
+SAMPLE_S = 3.0
 PROGRESS_S = 60.0
 SETTLE_S = 15.0
+REST_S = 60.0
 VERIFY_S = 120.0
 TURNOVERS = {
     "root rotations": "root.activated",
@@ -79,7 +83,8 @@ class _Run:
         self._deployment = deployment
         self._on_progress = on_progress
         self._rng = random.Random(seed)  # noqa: S311
-        self._samples = [take_samples(deployment)]
+        self._first = self._last = take_samples(deployment)
+        self._halves: tuple[list[dict[str, Sample]], ...] = [], []
         self._deleted_keys = 0
         self.outcomes = Outcomes(self._rng)
 
@@ -91,18 +96,21 @@ class _Run:
             clients = sdk.list_activities()
             clients += ProtocolClients(deployment, self._rng).list_activities()
             mishaps = Mishaps(deployment, self._rng).list_activities()
-            stop = asyncio.Event()
-            running = asyncio.gather(*(self.outcomes.repeat(each, stop) for each in clients + mishaps))
+            halfway, end = asyncio.Event(), asyncio.Event()
+            running = asyncio.gather(
+                *(self.outcomes.repeat(each, halfway if each.adds_state else end) for each in clients + mishaps)
+            )
             try:
-                await self._sample_for(seconds)
+                await self._sample_for(seconds, halfway)
             finally:
-                stop.set()
+                halfway.set()
+                end.set()
                 await running
             failures = await asyncio.gather(*map(self._wait_until_served, clients))
         self._deleted_keys = sdk.deleted_keys
         return CheckResult("every kind of client is served at the end", list(filter(None, failures)))
 
-    async def _sample_for(self, seconds: float) -> None:
+    async def _sample_for(self, seconds: float, halfway: asyncio.Event) -> None:
         begun_s = time.monotonic()
         progress_s = 0.0
         while (elapsed_s := time.monotonic() - begun_s) < seconds:
@@ -110,8 +118,11 @@ class _Run:
                 progress_s += PROGRESS_S
                 done = sum(counts.total() for counts in self.outcomes.counts.values())
                 self._on_progress(f"{elapsed_s:.0f} of {seconds:.0f} s, {done:,} activities")
+            if elapsed_s >= seconds / 2:
+                halfway.set()
             await asyncio.sleep(SAMPLE_S)
-            self._samples.append(await asyncio.to_thread(take_samples, self._deployment))
+            self._last = await asyncio.to_thread(take_samples, self._deployment)
+            self._halves[halfway.is_set()].append(self._last)
 
     async def _wait_until_served(self, activity: Activity) -> str:
         end_s = time.monotonic() + patient(SETTLE_S)
@@ -123,19 +134,22 @@ class _Run:
 
     def check_at_rest(self) -> list[CheckResult]:
         """Checks the cluster after the clients have left."""
-        first = self._samples[0]
+        first = self._first
         leaks = [
-            f"{name}: {leak}" for name in first for leak in find_leaks([each[name] for each in self._samples])
+            f"{name}: {leak}"
+            for is_steady, half in enumerate(self._halves)
+            for name in first
+            for leak in find_leaks([each[name] for each in half], is_steady=bool(is_steady))
         ]
 
         def require_rest() -> None:
             gc.collect()  # closes the sockets that abandoned clients have left
-            self._samples.append(last := take_samples(self._deployment))
+            self._last = last = take_samples(self._deployment)
             if left := [f"{name}: {each}" for name in first for each in find_leftovers(first[name], last[name])]:
                 raise NotYet("; ".join(left))
 
         try:
-            wait_for("the processes to release what the clients have left", require_rest, SETTLE_S, poll_s=1.0)
+            wait_for("the processes to release what the clients have left", require_rest, REST_S, poll_s=1.0)
         except WaitExpired as error:
             leaks.append(str(error))
         world = self._deployment.world
@@ -155,7 +169,7 @@ class _Run:
         return {
             **{name: logged.count(f'"event": "{event}"') for name, event in TURNOVERS.items()},
             "deleted keys": self._deleted_keys,
-            **{name: _compare(first, self._samples[-1][name]) for name, first in self._samples[0].items()},
+            **{name: _compare(first, self._last[name]) for name, first in self._first.items()},
             **{name: dict(counts.most_common()) for name, counts in sorted(self.outcomes.counts.items())},
         }
 

@@ -34,12 +34,13 @@ class SdkClients:
             Activity(self._use_key, 0.05),
             Activity(self._use_lease, 0.1),
             Activity(self._send_batch, 0.5),
-            Activity(self._manage_key, 1.0),
+            Activity(self._manage_key, 1.0, adds_state=True),
             Activity(self._delete_keys, 1.0),
             Activity(self._watch, 0.1),
             Activity(self._run_job, 0.3),
-            Activity(self._log_in, 0.5),
+            Activity(self._log_in, 0.5, adds_state=True),
             Activity(self._operate, 2.0),
+            Activity(self._create_token, 2.0, adds_state=True),
         ]
 
     async def _use_key(self, client: AsyncClient | None = None) -> None:
@@ -96,9 +97,12 @@ class SdkClients:
         async with AsyncClient(Profile(ca=self._cluster.authority.certificate_path, login=login)) as client:
             await self._use_key(client)
 
+    async def _create_token(self) -> None:
+        async with AsyncClient(load_profile(self._layout.profile)) as client:
+            await client.create_token(self._service.principal, ttl=timedelta(seconds=60))
+
     async def _operate(self) -> None:
         async with AsyncClient(load_profile(self._layout.profile)) as client:
             node = self._rng.choice(self._layout.nodes)
             await client.status(node)
-            await client.create_token(self._service.principal, ttl=timedelta(seconds=60))
             await anext(aiter(client.query_audit(AuditChain.CALLS, node=node, newest_first=True)), None)

@@ -10,7 +10,7 @@ from qkms_chaos.endurance.outcomes import Activity, Outcomes, Refused, WrongResp
 from qkms_client import errors
 
 
-@pytest.mark.parametrize("name", ["descriptors", "threads", "tasks", "MiB"])
+@pytest.mark.parametrize("name", ["descriptors", "tasks", "MiB"])
 @pytest.mark.parametrize(
     ("values", "leaks"),
     [
@@ -42,11 +42,16 @@ def test_only_records_that_must_stay_explain_memory(growth, leaks):
     assert bool(find_leaks(samples)) is leaks
 
 
-def test_descriptors_must_be_released_at_rest():
-    assert find_leftovers({"descriptors": 50}, {"descriptors": 55}) == []
-    assert find_leftovers({"descriptors": 50}, {"descriptors": 90}) == [
-        "it has 90 descriptors at rest, and began with 50"
-    ]
+def test_a_small_leak_shows_under_a_long_load_that_adds_no_state():
+    samples = [{MEMORY: 5 * quarter} for quarter in range(4) for _ in range(100)]
+    assert find_leaks(samples) == find_leaks(samples[::10], is_steady=True) == []
+    assert find_leaks(samples, is_steady=True) == ["its MiB grew by 5, and then by 5"]
+
+
+@pytest.mark.parametrize("name", ["descriptors", "threads", "tasks"])
+def test_what_clients_have_left_must_be_released_at_rest(name):
+    assert find_leftovers({name: 50}, {name: 55}) == []
+    assert find_leftovers({name: 50}, {name: 90}) == [f"it has 90 {name} at rest, and began with 50"]
 
 
 @pytest.mark.parametrize(
