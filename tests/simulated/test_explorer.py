@@ -32,7 +32,7 @@ def test_a_harmful_step_is_refused_and_the_cluster_recovers(words):
     assert (outcome.breach, outcome.refused, outcome.remedy) == (None, words.split()[-1:], "")
 
 
-@pytest.mark.parametrize("words", ["elected lose:2", "elected lose:1", SAME_ID])
+@pytest.mark.parametrize("words", ["elected lose:2", "elected lose:1", "qkd remove:2", "qkd lose:1", SAME_ID])
 def test_a_sequence_that_once_failed_ends_in_a_healthy_cluster(words):
     assert play_words(words).breach is None
 

@@ -2,13 +2,15 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 
 from qkms_chaos.simulation.cluster.checks.recovery import Recovery
 from qkms_chaos.simulation.cluster.episodes.disasters import type_continue_alone
 from qkms_chaos.simulation.cluster.episodes.witnesses import trust_witness
 from qkms_chaos.simulation.cluster.explorer.walk import CALL_S, Walk
-from qkms_client import QkmsError
+from qkms_client import QkmsError, RootPolicy
 from qkms_node.ledger.sites.topology import get_declaration
+from qkms_node.service.root_epochs.seed_keys import ONE_SITE
 
 ROUND_S = 2.0
 ROUNDS = 30
@@ -51,10 +53,15 @@ class Healing:
             await cluster.operator.remove_member(name, timeout=CALL_S)
         if walk.replacing:
             await walk.replace(*walk.replacing)
-        advice = (host.node._background.describe_waiting() for host in cluster.holders if host.node)
-        if any("qkms cluster promote" in text for text in advice):
-            for name in sorted(cluster.truth.members.keys() - set(cluster.truth.voters)):
+        advice = "\n".join(host.node._background.describe_waiting() for host in cluster.holders if host.node)
+        learners = sorted(cluster.truth.members.keys() - set(cluster.truth.voters))
+        if "qkms cluster promote" in advice or ONE_SITE in advice:
+            for name in learners:
                 await cluster.operator.promote_member(name, timeout=CALL_S)
+        if ONE_SITE in advice and not (learners or walk.replacing):
+            known = await cluster.operator.get_topology(timeout=CALL_S)
+            declared = replace(known.declared, root_policy=RootPolicy.PREFER_QKD)
+            await cluster.operator.set_topology(declared, expected_revision=known.revision, timeout=CALL_S)
 
     async def _restore_quorum(self) -> None:
         """Trusts the witness if the status offers that. Continues alone only if half of the voters are lost."""
