@@ -157,6 +157,8 @@ class PartnerStaging:
         self, draft: StagePartnerVersion, algorithm: str, ticket: Ticket, key: AdmittedKey
     ) -> StagePartnerVersion:
         key_id = draft.key_id
+        if key.secret.wiped:
+            raise QkmsError("SEALED", f"nothing was staged, because a seal has wiped QKD key {key.key_id}")
         with self._store.view() as state:
             number = ticket.version or next_number(state, key_id)
             grade = choose_grade(state.active_root())
