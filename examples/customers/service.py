@@ -47,7 +47,7 @@ def list_emails(session: Session) -> list[str]:
 
 
 def erase(customer_id: UUID) -> None:
-    """`qkms keys restore` can undo this for a day."""
+    """For a day, `qkms keys restore` and then `qkms keys enable` can undo this."""
     kms.erase_key(f"customer-{customer_id}")
 
 

@@ -95,7 +95,8 @@ class OwnCells(Cells):
             return e.KeyNotFound(
                 f"a value of {self.name} was written under another {self.key} than the one that is erased or "
                 "disabled here; check that the profile names the right cluster. If the key was imported there, or "
-                "its time was corrected, restore it and run reencrypt; if it is erased for good, delete the row"
+                "its time was corrected, restore and enable it, and run reencrypt; if it is erased for good, "
+                "delete the row"
             )
         return error
 

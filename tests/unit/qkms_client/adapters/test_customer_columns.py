@@ -477,7 +477,8 @@ def test_an_erased_value_does_not_vouch_for_one_of_another_cluster(db, kms, pref
 
 
 @only_sqlite
-def test_reencrypt_ties_values_to_a_key_that_was_imported_into_another_cluster(engine, staging):
+@pytest.mark.parametrize("is_too_late", [False, True])
+def test_reencrypt_ties_values_to_a_key_that_was_imported_into_another_cluster(engine, staging, is_too_late):
     with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as former:
         import_keys(former)
         db = connect(engine, define_user(former, "fixed"))
@@ -485,6 +486,12 @@ def test_reencrypt_ties_values_to_a_key_that_was_imported_into_another_cluster(e
         db.add((7, ADA))
     import_keys(staging)
     db = connect(engine, define_user(staging, "fixed"))
+    if is_too_late:
+        key = staging.erase_key("fixed-7")
+        [advice] = reencrypt(engine, db.User.email).failed.values()
+        assert "restore and enable it, and run reencrypt" in advice
+        staging.restore_key(key)
+        staging.enable_key(key)
     assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {})
     gone = erase(staging, "fixed", 7)
     assert db.read() == [(7, gone)]
