@@ -218,6 +218,34 @@ def test_the_uses_of_a_lease_that_ended_are_reported() -> None:
     assert book.clear() == []
 
 
+def end_unreported_lease(book):
+    """Lets the last report of a lease fail at 100 s."""
+    book.add(lease_book.Lease("keys/cards", (), 1, Grade.PQC, Cipher(bytes(32)), 1, 60.0, 30.0))
+    assert book.use("keys/cards", (), 0, 20.0)
+    [report] = book.due(100.0)
+    book.not_reported(*report)
+    return report
+
+
+def test_a_failed_last_report_waits_for_a_new_lease_instead_of_adding_to_an_overload() -> None:
+    book = lease_book.LeaseBook()
+    report = end_unreported_lease(book)
+    assert not any(book.due(float(now)) for now in range(100, 300))
+    book.add(lease_book.Lease("keys/cards", (), 1, Grade.PQC, Cipher(bytes(32)), 1, 360.0, 330.0))
+    assert book.due(360.0) == [report]
+
+
+def test_evicted_leases_report_soon_also_after_a_failed_report(monkeypatch) -> None:
+    monkeypatch.setattr(lease_book, "ENDED_AT_ONCE", 1)
+    monkeypatch.setattr(lease_book, "MAX_LEASES", 2)
+    book = lease_book.LeaseBook()
+    end_unreported_lease(book)
+    for name in ("keys/a", "keys/b", "keys/c"):
+        book.add(lease_book.Lease(name, (), 1, Grade.PQC, Cipher(bytes(32)), 1, 360.0, 330.0))
+        assert book.use(name, (), 0, 300.0)
+    assert [lease.name for lease, _ in book.due(301.0)] == ["keys/cards", "keys/a"]
+
+
 @pytest.mark.usefixtures("time_to_report")
 def test_uses_are_audited_in_sum(server: MemoryServer, kms: Client) -> None:
     with server.client("ledger") as other:
