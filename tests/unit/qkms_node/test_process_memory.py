@@ -1,4 +1,4 @@
-"""A node returns the large buffers of its snapshots and backups to the system, whichever thread has used them."""
+"""A node returns the memory that it has freed to the system, whichever thread has used it."""
 
 import platform
 import subprocess
@@ -6,16 +6,26 @@ import sys
 
 import pytest
 
-PROGRAM = """
-import os, threading
+from qkms_dev.cluster.waits import patient
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have no such settings"),
+]
+
+PREAMBLE = """
+import asyncio, os, threading
+
+def read_resident_mib():
+    return int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
+"""
+
+LARGE_BUFFERS = """
 from qkms_node.cli import serve
 
 THREADS = 6
 used = threading.Barrier(THREADS + 1)
 one_at_a_time = threading.Lock()
-
-def read_resident_mib():
-    return int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
 
 def use_buffers():
     with one_at_a_time:
@@ -36,8 +46,34 @@ serve._log_as_json = report
 serve.serve(None, None)
 """
 
+SMALL_BUFFERS = """
+from qkms_node import process_memory
 
-@pytest.mark.slow
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have no such thresholds")
+def keep_every_hundredth():
+    return [os.urandom(16 << 10) for _ in range(4_000)][99::100]
+
+async def main():
+    process_memory.RELEASE_PERIOD_S = 0.01
+    releasing = asyncio.create_task(process_memory.release_memory_periodically())
+    before = read_resident_mib()
+    for _ in range(2):
+        kept = await asyncio.to_thread(keep_every_hundredth)
+        while read_resident_mib() - before >= 8:
+            await asyncio.sleep(0.01)
+    print(read_resident_mib() - before)
+
+asyncio.run(main())
+"""
+
+
+def run(program):
+    command = [sys.executable, "-c", PREAMBLE + program]
+    return subprocess.check_output(command, stdin=subprocess.DEVNULL, timeout=patient(30))
+
+
 def test_threads_keep_no_large_buffer_that_they_have_freed():
-    assert int(subprocess.check_output([sys.executable, "-c", PROGRAM], stdin=subprocess.DEVNULL)) < 8
+    assert int(run(LARGE_BUFFERS)) < 8
+
+
+def test_memory_that_was_freed_between_buffers_in_use_is_returned():
+    assert int(run(SMALL_BUFFERS)) < 8
