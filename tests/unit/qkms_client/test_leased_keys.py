@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
+from unittest.mock import ANY
 
 import pytest
 
@@ -107,7 +108,7 @@ def test_a_renewal_ends_encryption_with_a_superseded_version(kms):
     kms.rotate_key("cards")
     assert cards.encrypt(b"x").version == 1
     [lease] = cards._leases._list_leases()
-    cards._renew([(lease, (2, 0))], time.monotonic())
+    cards._renew([(lease, lease_book.Uses(2, 0, "report"))], time.monotonic())
     assert cards.encrypt(b"x").version == 2
 
 
@@ -185,7 +186,7 @@ def test_a_lease_that_is_not_in_steady_use_ends_without_a_renewal(times) -> None
         assert book.due(now) == []
         assert book.use("keys/cards", (), 1, now)
     assert book.due(29.0) == []
-    assert book.due(30.0) == ([(lease, (0, len(times) - 1))] if times[1:] else [])
+    assert book.due(30.0) == ([(lease, (0, len(times) - 1, ANY))] if times[1:] else [])
     assert lease.has_ended
 
 
@@ -213,7 +214,7 @@ def test_the_uses_of_a_lease_that_ended_are_reported() -> None:
     book = lease_book.LeaseBook()
     book.add(lease_book.Lease("keys/cards", (), 1, Grade.PQC, Cipher(bytes(32)), 1, 60.0, 30.0))
     assert book.use("keys/cards", (), 0, 20.0)
-    assert [uses for _, uses in book.due(100.0)] == [(1, 0)]
+    assert [uses for _, uses in book.due(100.0)] == [(1, 0, ANY)]
     assert book.use("keys/cards", (), 0, 100.0) is None
     assert book.clear() == []
 
@@ -235,8 +236,50 @@ def test_a_failed_last_report_waits_for_a_new_lease_instead_of_adding_to_an_over
     assert book.due(360.0) == [report]
 
 
+@pytest.mark.parametrize(("error", "is_sent"), [(e.KeyDisabled, True), (e.Unavailable, False)])
+def test_a_failed_last_report_is_sent_once_the_cluster_refuses_a_new_lease(error, is_sent) -> None:
+    book = lease_book.LeaseBook()
+    report = end_unreported_lease(book)
+    book.refused(("keys/cards", (), 0), error("no lease"), 200.0)
+    assert book.due(200.0) == [report] * is_sent
+
+
+def test_a_long_outage_leaves_few_reports_with_every_use() -> None:
+    book = lease_book.LeaseBook()
+    book.add(lease_book.Lease("keys/cards", (), 1, Grade.PQC, Cipher(bytes(32)), 1, 3_600.0, 1_800.0))
+    in_flight = []
+    for now in range(3_600):
+        if due := book.due(float(now)):
+            for report in in_flight:  # Each fails only after the next has begun.
+                book.not_reported(*report)
+            in_flight = due
+        assert book.use("keys/cards", (), 0, float(now))
+    reports = in_flight + book.clear()
+    assert len(reports) == 3
+    assert sum(uses.encrypted for _, uses in reports) == 3_600
+
+
+@pytest.mark.usefixtures("time_to_report")
+def test_a_report_whose_response_is_lost_can_be_counted_once(server, kms, monkeypatch) -> None:
+    kms.update_key("cards", max_staleness=timedelta(hours=1))
+    with server.client("ledger") as other:
+        cards = other.leased_key("cards")
+        for _ in range(10):
+            cards.encrypt(b"x")
+        [report] = lease_book._collect_uses(cards._leases._list_leases())
+        send = other.batch
+        with monkeypatch.context() as patch:
+            patch.setattr(other, "batch", lambda items, **_: [e.Unavailable("lost") for _ in send(items)])
+            cards._renew([report], time.monotonic())
+        for _ in range(5):
+            cards.encrypt(b"x")
+    records = [r for r in kms.query_audit(AuditChain.CALLS) if r.method == "CryptoService/LeaseKey"]
+    assert [r.encrypted for r in records] == [1, 9, 9, 5]
+    assert sum({r.request_id: r.encrypted for r in records}.values()) == 15
+
+
 def test_evicted_leases_report_soon_also_after_a_failed_report(monkeypatch) -> None:
-    monkeypatch.setattr(lease_book, "ENDED_AT_ONCE", 1)
+    monkeypatch.setattr(lease_book, "SENT_AT_ONCE", 1)
     monkeypatch.setattr(lease_book, "MAX_LEASES", 2)
     book = lease_book.LeaseBook()
     end_unreported_lease(book)
@@ -282,7 +325,7 @@ def test_nobody_waits_for_a_renewal_and_no_use_is_lost_if_it_fails(
             other._wait_for_background(patient(10))
     with server.client("auditor") as auditor:
         records = [r for r in auditor.query_audit(AuditChain.CALLS) if r.method == "CryptoService/LeaseKey"]
-    assert [r.encrypted for r in records] == [1, 3]
+    assert [r.encrypted for r in records] == [1, 1, 2]
 
 
 @pytest.mark.usefixtures("time_to_report")
@@ -304,7 +347,8 @@ async def test_nobody_waits_for_a_renewal_with_asyncio(
                 await cards.encrypt(b"x")
             end.set()
             await other._wait_for_background(patient(10))
-    assert calls(server) == ["LeaseKey", "LeaseKey"]
+    records = [r for r in kms.query_audit(AuditChain.CALLS) if r.method == "CryptoService/LeaseKey"]
+    assert [r.encrypted for r in records] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("change", ["compromised", "context required"])
