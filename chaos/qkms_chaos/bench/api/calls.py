@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
+from uuid import uuid4
 
 from qkms.crypto.ciphertext import Cipher
 from qkms.tls import client_context
@@ -20,7 +21,7 @@ from qkms_chaos.bench.measure.machine import cpu_s, memory
 from qkms_client import AsyncClient, Grade, Profile, QkmsError, load_profile
 from qkms_client.batch import Item
 from qkms_client.flows.crypto.encryption import renew
-from qkms_client.flows.crypto.lease_book import Lease
+from qkms_client.flows.crypto.lease_book import Lease, Uses
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.network import HOST
@@ -62,7 +63,7 @@ class Calls:
         lease = Lease(f"keys/{self._keys[0]}", (), 1, Grade.QKD_PQC, Cipher(bytes(32)), 1, keep, keep)
 
         async def one(client: AsyncClient, _: int) -> int:
-            [answer] = await client.batch([Item(renew, (lease, (1, 1)))])
+            [answer] = await client.batch([Item(renew, (lease, Uses(1, 1, str(uuid4()))))])
             if isinstance(answer, QkmsError):
                 raise answer
             return 1
