@@ -11,6 +11,7 @@ import hashlib
 import hmac
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import structlog
@@ -77,10 +78,8 @@ class AdministratorRecovery:
         """Revokes a stolen CA, the certificates of `others`, and then the administrator's. Raises QkmsError."""
         config = self._config
         node_id = self._config.node.id
-        if caller != node_uri(config.tls.trust_domain, node_id) or not self._take_proof(secret):
-            raise QkmsError(
-                "PERMISSION_DENIED", f"only `qkms-node recover-admin` on the machine of {node_id} may do this"
-            )
+        if caller != node_uri(config.tls.trust_domain, node_id) or not self._is_proof(secret):
+            raise self._refuse()
         if (call := trail.get()) is not None:
             call.resource = f"nodes/{node_id}"
             call.subject = principal
@@ -112,6 +111,7 @@ class AdministratorRecovery:
                     f"nothing was revoked: the new certificate would come from the revoked CA of {node_id}; "
                     "use another signing node, or leave out --dir",
                 )
+        self._use_up(secret)
         selectors += [Selector(principal=each) for each in (*others, principal)]
         records = [await self._revoke(caller, selector) for selector in selectors]
         log.warning("access.administrator_recovered", principal=principal, also_revoked=list(others))
@@ -127,13 +127,22 @@ class AdministratorRecovery:
         assert outcome.revocation is not None
         return outcome.revocation
 
-    def _take_proof(self, secret: bytes) -> bool:
+    def _is_proof(self, secret: bytes) -> bool:
         path = proof_file(self._config)
         try:
             is_recent = abs(time.time() - path.stat().st_mtime) < SECRET_LIFETIME_S
-            if not (is_recent and hmac.compare_digest(path.read_bytes(), hashlib.sha256(secret).digest())):
-                return False
-            path.unlink()
+            return is_recent and hmac.compare_digest(path.read_bytes(), hashlib.sha256(secret).digest())
         except OSError:
             return False
-        return True
+
+    def _use_up(self, secret: bytes) -> None:
+        """Comes after all checks, because the pipeline runs a refused call again if the ledger has changed."""
+        with suppress(OSError):
+            if self._is_proof(secret):  # another call may have used it meanwhile
+                proof_file(self._config).unlink()
+                return
+        raise self._refuse()
+
+    def _refuse(self) -> QkmsError:
+        problem = f"only `qkms-node recover-admin` on the machine of {self._config.node.id} may do this"
+        return QkmsError("PERMISSION_DENIED", problem)

@@ -5,6 +5,7 @@ import hashlib
 import os
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from uuid import uuid4
 
 import grpc
 import pytest
@@ -29,7 +30,9 @@ from qkms_node.ledger.certificates import inventory
 from qkms_node.ledger.certificates.records import Selector
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.service.certificates.administrator import proof_file
+from qkms_node.service.certificates.inventory import Inventory
 from qkms_node.service.certificates.use_cases import Revocations
+from qkms_node.service.cluster.members import Members
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -257,6 +260,26 @@ async def test_recovery_needs_the_nodes_certificate_and_its_disk(node):
         prove(node)
         assert await reason(recover(node, **fields)) == "INVALID_FIELD"
     assert await is_served(node.profile())
+
+
+async def test_a_learner_says_so_although_the_ledger_changes_during_the_recovery(node, monkeypatch):
+    """The change makes the node decide again, and that second run needs the secret too."""
+
+    async def change_ledger(_):
+        await node.admin.create_key(f"key-{uuid4()}")
+
+    monkeypatch.setattr(Inventory, "flush", change_ledger)
+    monkeypatch.setattr(Members, "custodians", lambda *_: ())
+    prove(node)
+    assert await reason(recover(node)) == "NOT_A_MEMBER"
+    assert await is_served(node.profile())
+
+
+async def test_of_several_recoveries_with_one_secret_only_one_succeeds(node):
+    prove(node)
+    results = await asyncio.gather(*(recover(node) for _ in range(4)), return_exceptions=True)
+    refusals = [each.code() for each in results if isinstance(each, grpc.RpcError)]
+    assert refusals == [grpc.StatusCode.PERMISSION_DENIED] * 3
 
 
 async def test_recovery_can_revoke_a_stolen_ca(node, tmp_path):
