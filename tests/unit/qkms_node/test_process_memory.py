@@ -6,7 +6,9 @@ import sys
 
 import pytest
 
-from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.waits import NotYet, patient
 
 pytestmark = [
     pytest.mark.slow,
@@ -65,6 +67,16 @@ async def main():
 asyncio.run(main())
 """
 
+NOTING_NODE = """
+import runpy, sys
+from pathlib import Path
+from qkms_node import process_memory
+
+process_memory.RELEASE_PERIOD_S = 0.01
+process_memory.release_freed_memory = Path(sys.argv.pop()).touch
+runpy.run_module("qkms_node", run_name="__main__")
+"""
+
 
 def run(program):
     command = [sys.executable, "-c", PREAMBLE + program]
@@ -77,3 +89,19 @@ def test_threads_keep_no_large_buffer_that_they_have_freed():
 
 def test_memory_that_was_freed_between_buffers_in_use_is_returned():
     assert int(run(SMALL_BUFFERS)) < 8
+
+
+def test_a_running_node_returns_memory_unasked(tmp_path):
+    note = tmp_path / "released"
+
+    def require_note():
+        if not note.exists():
+            raise NotYet("it has released no memory")
+
+    with Cluster(open_layout(tmp_path / "cluster", nodes=1)) as cluster:
+        cluster.prepare()
+        [(name, node)] = cluster.nodes.items()
+        config = cluster.layout.config(name)
+        node.command = (sys.executable, "-c", NOTING_NODE, "serve", "--config", str(config), str(note))
+        node.start()
+        node.wait_ready(require_note)
