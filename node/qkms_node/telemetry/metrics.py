@@ -7,6 +7,7 @@ series is bounded and does not reveal who uses which key.
 
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import Context, ContextVar
 
 from prometheus_client import (
     CollectorRegistry,
@@ -44,6 +45,7 @@ class Metrics:
 
     def __init__(self) -> None:
         self.registry = registry = CollectorRegistry()
+        self._loop_sources: list[Callable[[], object]] = []
         ProcessCollector(registry=registry)
         PlatformCollector(registry=registry)
         GCCollector(registry=registry)
@@ -131,8 +133,21 @@ class Metrics:
         self._northbound_seconds.labels(protocol, operation).observe(seconds)
 
     def collect_from(self, collector: Collector) -> None:
-        """Adds a collector that is read at each scrape."""
+        """Adds a collector that is read at each scrape, in the thread that renders it."""
         self.registry.register(collector)
+
+    def read_on_loop[Value](self, read: Callable[[], Value]) -> Callable[[], Value]:
+        """Wraps a collector's source that is not thread-safe, so that a scrape reads it in `begin_scrape`."""
+        value = ContextVar[Value]("scraped")
+        self._loop_sources.append(lambda: value.set(read()))
+        return lambda: read() if (scraped := value.get(None)) is None else scraped
+
+    def begin_scrape(self) -> Context:
+        """Runs on the event loop. Returns the context in which another thread may read the registry."""
+        context = Context()
+        for source in self._loop_sources:
+            context.run(source)
+        return context
 
     def health_checked(self, results: Mapping[str, bool]) -> None:
         """Records the result of each health check."""

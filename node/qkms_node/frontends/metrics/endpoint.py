@@ -53,7 +53,8 @@ class Endpoint:
         path = request.path
         health = self._metrics.health
         if path == "/metrics":
-            return await asyncio.get_running_loop().run_in_executor(_renderer, self._render, request)
+            scrape = self._metrics.begin_scrape()
+            return await asyncio.get_running_loop().run_in_executor(_renderer, scrape.run, self._render, request)
         if path == "/health/live":
             return _json(200, {"live": True})
         name = path.removeprefix("/health/")

@@ -1,5 +1,6 @@
 """What a node finds appears in its status and in its metrics alike."""
 
+import threading
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -8,9 +9,12 @@ from msgspec.structs import replace
 
 from kmes.vendor_pki import Vendor
 from one_node.local_node import local_node
+from qkms.findings import Report
 from qkms_client import AsyncClient
+from qkms_node.access.rule_warnings import RuleWarnings
 from qkms_node.config.expiring_files import list_expiring_files
 from qkms_node.config.qkd import QkdSection
+from qkms_node.frontends.metrics.endpoint import Endpoint
 from qkms_node.service.qkd.link_findings import list_link_findings
 
 DAY = timedelta(days=1)
@@ -31,6 +35,23 @@ async def test_an_issuer_with_many_problems_hides_no_other(tmp_path):
             assert len(found) == min(count, 6)
             assert any(f"issuers/{name} " in each for each in found) == (count <= 5)
             assert any("further issuers" in each for each in found) == (count > 5)
+
+
+async def test_each_scrape_gathers_its_findings_on_the_event_loop(tmp_path, monkeypatch):
+    """Their sources are not thread-safe, and the loop's own tasks change them."""
+    threads = []
+
+    def collect(_):
+        threads.append(threading.current_thread())
+        return (Report("access-pattern", "it matches nothing"),) * len(threads)
+
+    async with local_node(tmp_path) as node:
+        monkeypatch.setattr(RuleWarnings, "collect", collect)
+        request = SimpleNamespace(method="GET", path="/metrics", target="/metrics", headers={})
+        for count in (1, 2):
+            response = await Endpoint(node.node.base.metrics, None).serve(None, request)
+            assert f'qkms_finding{{code="access-pattern",severity="warning"}} {count}.0' in response.body.decode()
+    assert threads == [threading.current_thread()] * 2
 
 
 async def test_an_unsafe_issuer_is_found_until_it_is_deleted(tmp_path):
