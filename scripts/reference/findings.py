@@ -7,7 +7,8 @@ from scripts.reference.markdown import code, table
 from qkms.findings import ANY_ALERT, CATALOGUE, NO_ALERT, Kind, Severity
 
 INTRODUCTION = """\
-`qkms status`, the console and the metric `qkms_finding` report these. The codes are stable.
+`qkms status` and the console report these. The codes are stable. The metric `qkms_finding` has those that a node
+lists by itself. Others, such as `no-quorum` and `no-backup`, have alerts on other metrics.
 [Monitoring](../operate/monitoring.md) explains the verdict, and how to ignore a finding. Hints have no alert, nor
 have findings that only a client can see."""
 _MEANINGS = {
