@@ -44,7 +44,7 @@ class Metrics:
     """All instruments of one node."""
 
     def __init__(self) -> None:
-        self.registry = registry = CollectorRegistry()
+        self.registry = registry = CollectorRegistry(support_collectors_without_names=True)  # for `name[]`
         self._loop_sources: list[Callable[[], object]] = []
         ProcessCollector(registry=registry)
         PlatformCollector(registry=registry)

@@ -123,6 +123,7 @@ async def test_scrapes_need_no_audit_and_leave_no_record(
         answer = await get(node, "/metrics?name[]=qkms_connections&name[]=qkms_raft_term", alice)
         assert answer.headers["content-encoding"] == "gzip"
         assert 'qkms_connections{listener="metrics"} 1.0' in answer.text
+        assert "\nqkms_raft_term " in answer.text
         assert "qkms_health" not in answer.text
         with monkeypatch.context() as patch:
             patch.setattr(os, "fdatasync", full)
