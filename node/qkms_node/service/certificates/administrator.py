@@ -136,7 +136,10 @@ class AdministratorRecovery:
             return False
 
     def _use_up(self, secret: bytes) -> None:
-        """Comes after all checks, because the pipeline runs a refused call again if the ledger has changed."""
+        """Deletes the secret's file, so that the secret works once. Raises QkmsError.
+
+        Call it after all checks, because the pipeline runs a refused call again if the ledger has changed.
+        """
         with suppress(OSError):
             if self._is_proof(secret):  # another call may have used it meanwhile
                 proof_file(self._config).unlink()
